@@ -1,8 +1,8 @@
-"""These tests start real processes with real mounts, among mounts of their own."""
+"""These tests start real processes with real mounts, in a private mount namespace."""
 
 from __future__ import annotations
 
-from e2e.apart import take_leave
+from e2e.private_namespaces import take_leave
 
 
 def pytest_configure() -> None:

@@ -1,4 +1,4 @@
-"""The real docker CLI against daemons: calls, and waiting until an answer is the one wanted."""
+"""Runs the real docker CLI against daemons, and polls until its output is as expected."""
 
 from __future__ import annotations
 

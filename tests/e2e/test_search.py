@@ -1,4 +1,4 @@
-"""``tests/search.py`` finds what the fixed seeds do not, and says how to see it again."""
+"""``tests/search.py`` finds failures that the fixed seeds miss, and shows how to repeat them."""
 
 from __future__ import annotations
 

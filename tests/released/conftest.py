@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from e2e.apart import take_leave
+from e2e.private_namespaces import take_leave
 
-collect_ignore_glob = ["*/examples/*"]  # they are recordings; tests/e2e runs those that have changed
+# The examples are recordings; tests/e2e runs those that have changed.
+collect_ignore_glob = ["*/examples/*"]
 
 
 def pytest_configure() -> None:

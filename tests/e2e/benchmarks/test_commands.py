@@ -30,7 +30,7 @@ def test_every_benchmark_imports():
 
 
 @pytest.mark.long
-def test_raft_gives_rows_and_leaves_nothing_behind(tmp_path):
+def test_raft_benchmark_prints_rows_and_cleans_up(tmp_path):
     options = ["--inflight", "1", "8", "--seconds", "0.1", "--dir", tmp_path, "--json"]
     systems = ["--systems", "disk", "round-trip", "floor", "pyswarm"]
     rows = json.loads(output_of(BENCHMARKS, "raft", *systems, *options))["rows"]

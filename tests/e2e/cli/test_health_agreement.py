@@ -138,7 +138,7 @@ def swarm(tmp_path: Path) -> Iterator[Swarm]:
         yield Swarm(tmp_path, stack)
 
 
-def test_a_task_crashes(swarm: Swarm) -> None:
+def test_monitors_report_a_crashing_task(swarm: Swarm) -> None:
     swarm.add()
     web = swarm.serve("n1", restart_delay=600)
     os.kill(web.tasks()[0].status.pid, SIGKILL)
@@ -148,14 +148,14 @@ def test_a_task_crashes(swarm: Swarm) -> None:
     swarm.assert_up()
 
 
-def test_an_update_stops_the_only_task_and_the_next_never_gets_ready(swarm: Swarm) -> None:
+def test_monitors_report_an_update_whose_only_task_never_becomes_ready(swarm: Swarm) -> None:
     swarm.add()
     web = swarm.serve("n1")
     web.update(command=["sleep", "600"], ready="tcp:80")
     swarm.assert_down(2, "web: 0 of 1 tasks run")
 
 
-def test_an_engine_stops(swarm: Swarm) -> None:
+def test_monitors_report_a_stopped_engine(swarm: Swarm) -> None:
     docker = swarm.stack.enter_context(engine("docker"))
     swarm.add()
     swarm.add("worker", "--engine", docker.address)
@@ -170,7 +170,7 @@ def test_an_engine_stops(swarm: Swarm) -> None:
     eventually(swarm.is_serving)  # although its container has exited with 0
 
 
-def test_an_engine_hangs(swarm: Swarm) -> None:
+def test_monitors_report_a_hung_engine(swarm: Swarm) -> None:
     docker = swarm.stack.enter_context(engine("docker"))
     swarm.add()
     swarm.add("worker", "--engine", docker.address)
@@ -186,7 +186,7 @@ def test_an_engine_hangs(swarm: Swarm) -> None:
     assert [one.id for one in web.tasks()] == [task.id]
 
 
-def test_a_node_is_cut_off(swarm: Swarm) -> None:
+def test_monitors_report_a_partitioned_node(swarm: Swarm) -> None:
     swarm.add()
     swarm.add()
     swarm.serve("n2", restart_delay=0.1)
@@ -196,7 +196,7 @@ def test_a_node_is_cut_off(swarm: Swarm) -> None:
     swarm.assert_up()
 
 
-def test_another_program_has_the_published_port(swarm: Swarm) -> None:
+def test_monitors_report_a_published_port_in_use(swarm: Swarm) -> None:
     swarm.add()
     with swarm.on(1):
         other = socket.create_server(("", 8080))
@@ -206,7 +206,7 @@ def test_another_program_has_the_published_port(swarm: Swarm) -> None:
     swarm.assert_up()
 
 
-def test_another_program_has_the_vxlan_port(swarm: Swarm) -> None:
+def test_monitors_report_a_vxlan_port_in_use(swarm: Swarm) -> None:
     swarm.add()
     with swarm.on(1):
         other = socket.socket(type=socket.SOCK_DGRAM)
@@ -219,7 +219,7 @@ def test_another_program_has_the_vxlan_port(swarm: Swarm) -> None:
     swarm.assert_up()
 
 
-def test_a_firewall_drops_the_traffic_of_overlay_networks(swarm: Swarm) -> None:
+def test_monitors_report_overlay_traffic_dropped_by_a_firewall(swarm: Swarm) -> None:
     swarm.add()
     swarm.add()
     swarm.cluster.networks.create("back")
@@ -234,7 +234,7 @@ def test_a_firewall_drops_the_traffic_of_overlay_networks(swarm: Swarm) -> None:
     swarm.assert_up()
 
 
-def test_the_quorum_is_lost_with_the_node_of_the_task(swarm: Swarm) -> None:
+def test_monitors_report_loss_of_quorum_and_of_the_task_node(swarm: Swarm) -> None:
     for _ in range(3):
         swarm.add("manager")
     swarm.serve("n2")
@@ -244,7 +244,7 @@ def test_the_quorum_is_lost_with_the_node_of_the_task(swarm: Swarm) -> None:
     assert not swarm.metric('pyswarm_service_healthy{service="web"}')
 
 
-def test_a_task_ends_while_the_disk_is_full(swarm: Swarm) -> None:
+def test_monitors_report_a_task_that_exits_while_the_disk_is_full(swarm: Swarm) -> None:
     state = swarm.folder / "n1"
     state.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m,mode=700", "none", state], check=True)

@@ -53,7 +53,7 @@ async def command(folder: Path) -> AsyncIterator[Command]:
         yield Command(folder)
 
 
-async def test_from_the_first_deployment_to_the_end(tmp_path: Path) -> None:
+async def test_stack_is_deployed_inspected_and_removed(tmp_path: Path) -> None:
     source = ("-c", "$DIR/stack.yml", "shop")
     async with command(tmp_path) as stack:
         new = await stack("diff", *source)
@@ -90,7 +90,7 @@ async def test_from_the_first_deployment_to_the_end(tmp_path: Path) -> None:
         assert (gone.exit_code, gone.stderr.splitlines()[0]) == (1, "Error: stack shop not found")
 
 
-async def test_a_failed_deployment_goes_back(tmp_path: Path) -> None:
+async def test_failed_deployment_is_rolled_back(tmp_path: Path) -> None:
     async with command(tmp_path) as stack:
         await stack("deploy", "--detach", "-c", "$DIR/stack.yml", "shop")
         (tmp_path / "bad.yml").write_text(FILE.replace("sleeper:${TAG:-1}", "nothing:1"))
@@ -104,7 +104,7 @@ async def test_a_failed_deployment_goes_back(tmp_path: Path) -> None:
         assert same.exit_code == 0, same.stdout
 
 
-async def test_a_new_service_that_fails_goes_and_a_removed_one_returns(tmp_path: Path) -> None:
+async def test_rollback_removes_a_new_service_and_restores_a_removed_one(tmp_path: Path) -> None:
     async with command(tmp_path) as stack:
         await stack("deploy", "--detach", "-c", "$DIR/stack.yml", "shop")
         restart = "{restart_policy: {delay: 0.1s}}"
@@ -121,7 +121,7 @@ async def test_a_new_service_that_fails_goes_and_a_removed_one_returns(tmp_path:
         assert (await stack("diff", "-c", "$DIR/stack.yml", "shop")).exit_code == 0
 
 
-async def test_wrong_usage_and_files_are_named(tmp_path: Path) -> None:
+async def test_usage_and_stack_file_errors_are_reported(tmp_path: Path) -> None:
     async with command(tmp_path) as stack:
         both = await stack(
             *("deploy", "--detach", "--rollback-on-failure", "-c", "$DIR/stack.yml", "shop")

@@ -51,7 +51,7 @@ async def talk(task) -> None:
     task.log(TEXT)
 
 
-async def test_commands_on_a_swarm(tmp_path: Path) -> None:
+async def test_swarm_commands_escape_untrusted_text(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     config = HostConfig(
         state_dir=tmp_path,
@@ -95,12 +95,12 @@ def test_a_printed_stack_keeps_its_meaning(tmp_path: Path) -> None:
         assert printed["services"]["web"]["command"] == [TEXT + "é"]
 
 
-def test_mistakes_in_a_stack_file(tmp_path: Path) -> None:
+def test_stack_file_errors_escape_untrusted_text(tmp_path: Path) -> None:
     (tmp_path / "bad.yml").write_text(json.dumps({"services": {TEXT: {TEXT: 1, "ports": [TEXT]}}}))
     assert "FORGED" in run("stack", "config", "-c", str(tmp_path / "bad.yml"))
 
 
-def test_the_log_of_a_node(caplog: pytest.LogCaptureFixture) -> None:
+def test_node_log_escapes_untrusted_text(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.INFO):
         log_event(TEXT, "task.failed", "info", {"error": TEXT})
     (record,) = caplog.records

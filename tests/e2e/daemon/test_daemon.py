@@ -153,7 +153,7 @@ async def form(processes: list[Process]) -> str:
 
 
 @pytest.mark.long
-def test_the_life_of_five_daemons(tmp_path: Path) -> None:
+def test_five_daemons_go_through_the_swarm_lifecycle(tmp_path: Path) -> None:
     """Each wait is bounded; on a machine that does other things all of them together take longer
     than one test of coroutines may."""
     trio.run(story, tmp_path)

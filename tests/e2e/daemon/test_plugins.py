@@ -44,7 +44,7 @@ async def post(path, target, body):
 
 
 @pytest.mark.long
-async def test_requests_of_clients_are_admitted(tmp_path):
+async def test_admission_plugins_see_the_user_of_each_socket_request(tmp_path):
     (tmp_path / "policy.py").write_text(POLICY)
     control, api, user = tmp_path / "c.sock", tmp_path / "d.sock", getpass.getuser()
     command = [sys.executable, "-m", "pyswarm", "daemon", "--plugins=policy", "--hostname=one"]

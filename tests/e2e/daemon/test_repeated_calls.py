@@ -101,9 +101,7 @@ async def test_a_repeated_refusal_stays_a_refusal(shared):
             await service.update(service.spec)
 
 
-async def test_the_outcome_is_unknown_if_the_first_execution_cannot_be_retraced(
-    shared, monkeypatch
-):
+async def test_outcome_is_unknown_if_the_first_execution_left_no_record(shared, monkeypatch):
     async with shared() as (cluster, _, lose_answer):
         service = await web(cluster)
         monkeypatch.setattr(Store, "compacted", property(lambda store: store.version))

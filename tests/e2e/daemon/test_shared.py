@@ -130,13 +130,13 @@ async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preloa
 
 
 @pytest.mark.long
-async def test_the_directory_of_a_node_that_is_not_shared(tmp_path: Path) -> None:
+async def test_directory_of_an_unshared_node_raises_directory_in_use(tmp_path: Path) -> None:
     async with Cluster.open_or_init(tmp_path, executor=executor()):
         with pytest.raises(DirectoryInUse):
             await own(tmp_path)
 
 
-def test_sharing_needs_a_disk() -> None:
+def test_sharing_requires_a_state_directory_on_disk() -> None:
     with pytest.raises(pyswarm.InvalidArgument, match="state directory on disk"):
         Cluster.open_or_init(MemoryDirectory(), shared=True)
 

@@ -23,7 +23,9 @@ os.execv(sys.executable, [sys.executable, "-m", "pyswarm", "daemon", "--state-di
 @pytest.mark.parametrize(
     "last", [signal.SIGQUIT, pytest.param(signal.SIGTERM, marks=pytest.mark.long)]
 )
-def test_signals(tmp_path: Path, last: signal.Signals) -> None:
+def test_daemon_ignores_habitual_signals_and_stops_cleanly_on_others(
+    tmp_path: Path, last: signal.Signals
+) -> None:
     command, control = [sys.executable, "-c", STARTER], tmp_path / "state" / "control.sock"
     with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as daemon:
         try:

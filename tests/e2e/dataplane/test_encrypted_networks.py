@@ -1,4 +1,4 @@
-"""Encrypted networks between two hosts: nobody on the way reads them, whatever secret is in use."""
+"""Traffic of encrypted networks between two hosts is unreadable, whichever key is in use."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def everything(id: str, nodes: list[Node]) -> NetworkNews:
 
 @pytest.mark.skipif(lacks_wireguard(), reason="this kernel has no WireGuard")
 @pytest.mark.parametrize("network", NUMBERS)
-def test_nobody_between_two_hosts_reads_an_encrypted_network(network: str) -> None:
+def test_encrypted_network_traffic_is_not_readable_on_the_wire(network: str) -> None:
     with hosts() as names, ExitStack() as stack:
         nodes = [Node(number, name, stack) for number, name in enumerate(names, 1)]
         for node in nodes:

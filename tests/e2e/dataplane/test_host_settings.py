@@ -73,6 +73,6 @@ while ":12B5" in Path("/proc/net/udp").read_text():  # the kernel frees namespac
         pytest.param(FORKS, id="fork", marks=pytest.mark.long),
     ],
 )
-def test_the_host_is_restored(program: str) -> None:
+def test_host_network_settings_are_restored_after_the_node_stops(program: str) -> None:
     with hosts() as (host, _):
         subprocess.run(on(host, PRELUDE + program), check=True, timeout=WAIT_S)

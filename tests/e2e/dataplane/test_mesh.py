@@ -56,7 +56,7 @@ async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
     return found
 
 
-async def test_three_processes_with_one_port_on_one_host() -> None:
+async def test_three_replicas_share_one_published_port_on_one_host() -> None:
     [port] = free_ports(1, "127.0.0.31")
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", SERVER))})
     async with Cluster.init(
@@ -70,7 +70,7 @@ async def test_three_processes_with_one_port_on_one_host() -> None:
             await ask_until("127.0.0.31", port, slot)
 
 
-async def test_three_processes_with_addresses_of_their_own() -> None:
+async def test_replicas_with_their_own_addresses_share_the_target_port() -> None:
     """They all listen at the target port; nothing but the address tells them apart."""
     port, target = free_ports(2, "127.0.0.37")
     program = SERVER.replace('"", int(os.environ["PYSWARM_PORT_80_TCP"])', f"ADDR, {target}")
@@ -89,7 +89,7 @@ async def test_three_processes_with_addresses_of_their_own() -> None:
         await until(all_answer)
 
 
-async def test_a_program_whose_port_is_taken_is_told_of_a_free_one() -> None:
+async def test_task_is_given_a_free_port_if_its_target_port_is_taken() -> None:
     port, target = free_ports(2, "127.0.0.38")
     program = SERVER.replace('int(os.environ["PYSWARM_PORT_80_TCP"])', str(target))
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", program))})
@@ -118,7 +118,7 @@ async def echo(task: TaskContext) -> None:
     await trio.serve_tcp(serve, port, host=task.env["PYSWARM_LISTEN_ADDR"])
 
 
-async def test_functions_are_reached_too() -> None:
+async def test_published_port_reaches_function_tasks() -> None:
     [port] = free_ports(1, "127.0.0.32")
     executor = CallableExecutor({"echo": echo})
     async with Cluster.init(
@@ -187,7 +187,7 @@ TODAYS, *RELEASED = versions("examples/routing_mesh.py")
     "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
 )
 @pytest.mark.long
-def test_the_example_has_one_port_answer_on_ten_nodes(example: Path) -> None:
+def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:
     [port] = free_ports(1, "127.0.1.1")
     done = subprocess.run(
         [sys.executable, str(example), "--port", str(port)],
@@ -204,7 +204,7 @@ def test_the_example_has_one_port_answer_on_ten_nodes(example: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
-def test_docker_service_create_publish() -> None:
+def test_port_published_by_the_docker_cli_reaches_every_replica() -> None:
     port, own = free_ports(2, "127.0.0.36")
     with opened() as cli:
         at = f"127.0.0.36:{own}"

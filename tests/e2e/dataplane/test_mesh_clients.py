@@ -1,4 +1,4 @@
-"""Clients of published ports that say nothing, read nothing or break off: others are served."""
+"""Idle, slow and aborted clients of published ports do not affect other clients."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def handshakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return opened
 
 
-async def test_a_crowd_costs_one_handshake(handshakes: list[str]) -> None:
+async def test_concurrent_clients_share_one_handshake(handshakes: list[str]) -> None:
     async with served() as at:
         with connected(at, 300) as clients:
             for client in clients:
@@ -105,7 +105,7 @@ async def test_a_crowd_costs_one_handshake(handshakes: list[str]) -> None:
 
 
 @pytest.mark.parametrize("says_end", [False, True])
-async def test_a_client_that_breaks_off_costs_no_new_handshake(
+async def test_aborted_client_causes_no_new_handshake(
     says_end: bool, handshakes: list[str]
 ) -> None:
     async with served() as at:
@@ -121,7 +121,7 @@ async def test_a_client_that_breaks_off_costs_no_new_handshake(
         assert len(handshakes) == 1
 
 
-async def test_clients_that_say_or_read_nothing_are_given_up(
+async def test_idle_and_non_reading_clients_are_disconnected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (tcp_proxy, tunnels):
@@ -143,7 +143,7 @@ async def test_clients_that_say_or_read_nothing_are_given_up(
         assert await answers(at)
 
 
-async def test_what_waits_for_slow_readers_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_buffered_data_for_slow_readers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting: list[int] = []
     waits = loop.PollLoop.waits
 
@@ -161,7 +161,7 @@ async def test_what_waits_for_slow_readers_is_limited(monkeypatch: pytest.Monkey
             assert max(waiting) <= 2 * len(deaf) * loop.READ_BYTES
 
 
-async def test_what_the_system_takes_for_a_slow_reader_is_limited(
+async def test_kernel_buffer_for_a_slow_reader_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     taken: list[int] = []
@@ -179,7 +179,7 @@ async def test_what_the_system_takes_for_a_slow_reader_is_limited(
             assert max(taken) < 1024 * 1024
 
 
-async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks() -> None:
+async def test_forwarding_node_raises_its_open_file_limit_but_not_that_of_tasks() -> None:
     former = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (former[1] - 1, former[1]))
     try:
@@ -194,7 +194,7 @@ async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks() ->
         resource.setrlimit(resource.RLIMIT_NOFILE, former)
 
 
-async def test_a_silent_crowd_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_clients_are_evicted_for_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (tcp_proxy, tunnels):
         monkeypatch.setattr(module, "SWEEP_S", 0.1)
     monkeypatch.setattr(loop, "raise_limit", lambda: 60)

@@ -1,4 +1,4 @@
-"""The routing mesh between hosts: network namespaces with a cable between them, made here."""
+"""The routing mesh between hosts, simulated by connected network namespaces."""
 
 from __future__ import annotations
 

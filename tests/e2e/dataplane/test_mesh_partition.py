@@ -1,4 +1,4 @@
-"""A cut between two hosts: published ports go on with the tasks of each side."""
+"""During a partition, published ports are served by the tasks on each side."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def heard(host: str, wanted: int) -> set[str]:
 
 
 @pytest.mark.long
-def test_each_side_of_a_cut_goes_on_with_its_own_tasks(tmp_path: Path) -> None:
+def test_each_side_of_a_partition_serves_from_its_own_tasks(tmp_path: Path) -> None:
     with hosts() as (first, second):
         nodes = [subprocess.Popen(on(first, NODE, str(tmp_path)))]
         try:

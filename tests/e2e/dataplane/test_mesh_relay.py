@@ -60,7 +60,9 @@ def read_all(sock: socket.socket) -> bytes:
 
 
 @pytest.mark.parametrize("most", [100, SMALL_BYTES - 1, SMALL_BYTES + 1, 20 * SMALL_BYTES])
-def test_a_slow_reader_gets_all_and_may_answer_after_the_end(joined: Joined, most: int) -> None:
+def test_slow_reader_receives_all_data_and_can_reply_after_half_close(
+    joined: Joined, most: int
+) -> None:
     client, task, ended = joined
     rng = random.Random(most)
     messages = [rng.randbytes(rng.choice((1, most // 2, most))) for _ in range(200)]
@@ -81,7 +83,7 @@ def test_a_slow_reader_gets_all_and_may_answer_after_the_end(joined: Joined, mos
     assert ended.wait(PATIENCE_S)
 
 
-def test_a_message_for_a_task_that_reads_no_more_ends_the_relay(joined: Joined) -> None:
+def test_relay_ends_when_the_task_stops_reading(joined: Joined) -> None:
     client, task, ended = joined
     task.shutdown(socket.SHUT_RD)
     client.sendall(b"hello")
@@ -89,7 +91,7 @@ def test_a_message_for_a_task_that_reads_no_more_ends_the_relay(joined: Joined) 
     assert client.recv(100) == b""
 
 
-def test_what_was_meant_for_a_lost_task_reaches_no_other(loop: PollLoop) -> None:
+def test_data_for_a_lost_task_does_not_leak_to_another_connection(loop: PollLoop) -> None:
     with relayed(loop) as (client, task, ended):
         client.sendall(b"a" * SMALL_BYTES)
         left = SMALL_BYTES
@@ -104,7 +106,7 @@ def test_what_was_meant_for_a_lost_task_reaches_no_other(loop: PollLoop) -> None
         assert read_all(task) == b"b" * 8 * SMALL_BYTES
 
 
-def test_an_urgent_byte_ends_no_stream(loop: PollLoop) -> None:
+def test_tcp_urgent_data_does_not_end_the_stream(loop: PollLoop) -> None:
     with relayed(loop, tcp_pair) as (client, task, _):
         client.sendall(b"a" * 3 * SMALL_BYTES)
         client.send(b"!", socket.MSG_OOB)

@@ -1,4 +1,4 @@
-"""The routing mesh while services change: what went wrong elsewhere must not go wrong here."""
+"""The routing mesh keeps serving while services and nodes change."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def test_no_request_fails_while_a_service_is_updated(order: str) -> None:
     assert set(clients.heard) == {"1", "2"}
 
 
-async def test_a_changed_port_answers_and_the_old_one_is_given_back() -> None:
+async def test_changed_port_is_served_and_the_old_one_is_released() -> None:
     old, new = free_ports(2, HOSTS[0])
     async with two_nodes() as cluster:
         service = await cluster.services.create(
@@ -126,7 +126,7 @@ async def test_the_mesh_outlives_the_last_published_service() -> None:
 
 
 @pytest.mark.long
-async def test_a_manager_that_began_anew_by_force_has_its_ports() -> None:
+async def test_published_ports_work_after_force_new_cluster() -> None:
     [port] = free_ports(1, HOSTS[0])
     state = MemoryDirectory()
     async with Cluster.init(**options(HOSTS[0], state_dir=state)) as cluster:
@@ -173,7 +173,7 @@ async def names(task: TaskContext) -> None:
             await sock.sendto(task.env["V"].encode(), client)
 
 
-async def test_a_flow_of_datagrams_leaves_a_task_that_is_gone() -> None:
+async def test_udp_flow_moves_off_a_removed_task() -> None:
     [port] = free_ports(1, HOSTS[0])
     async with two_nodes() as cluster:
         service = await cluster.services.create(
@@ -211,7 +211,7 @@ class Asked(CallableExecutor):
         return await super().reach(task_id, port, protocol)
 
 
-async def test_a_crowd_of_clients_asks_once_for_their_task() -> None:
+async def test_concurrent_clients_share_task_address_lookups() -> None:
     [port] = free_ports(1, HOSTS[0])
     executor = Asked({"web": web})
     async with Cluster.init(**options(HOSTS[0], executor=executor)) as cluster:
@@ -229,7 +229,7 @@ async def test_a_crowd_of_clients_asks_once_for_their_task() -> None:
 
 
 @pytest.mark.long
-async def test_a_port_that_somebody_has_is_reported_and_served_by_the_others() -> None:
+async def test_port_in_use_is_reported_and_served_by_other_nodes() -> None:
     [port] = free_ports(1, HOSTS[0])
     seen: list[tuple[str, str]] = []
 
@@ -264,7 +264,7 @@ async def first_words(task: TaskContext) -> None:
     await trio.serve_tcp(serve, port, host=task.env["PYSWARM_LISTEN_ADDR"])
 
 
-async def test_a_task_is_told_its_clients_address_where_it_asks_for_it() -> None:
+async def test_task_receives_the_client_address_on_request() -> None:
     [port] = free_ports(1, HOSTS[0])
     async with two_nodes() as cluster:
         await cluster.services.create(

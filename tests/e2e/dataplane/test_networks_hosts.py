@@ -1,4 +1,4 @@
-"""Networks between tasks on two hosts: addresses of their own, and nothing beyond their network."""
+"""Overlay networks on two hosts: each task has its own address, and networks are isolated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cut between two hosts that their manager does not feel: networks lead to what each reaches."""
+"""A partition between two workers that both reach their manager: only reachable tasks are used."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def heard(host: str, wanted: int) -> set[str]:
 
 
 @pytest.mark.long
-def test_networks_lead_to_the_tasks_that_a_host_reaches_while_it_is_cut_off(tmp_path: Path) -> None:
+def test_partitioned_host_routes_only_to_reachable_tasks(tmp_path: Path) -> None:
     with switched(3) as (switch, (manager, *workers)):
         nodes = [subprocess.Popen(on(manager, NODE, str(tmp_path)))]
         try:
@@ -121,7 +121,7 @@ def test_networks_lead_to_the_tasks_that_a_host_reaches_while_it_is_cut_off(tmp_
                 node.wait(WAIT_S)
 
 
-async def test_nodes_of_one_host_do_not_lose_each_other(monkeypatch, caplog) -> None:
+async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplog) -> None:
     monkeypatch.delenv("PYSWARM_HOST_NETWORK")
     monkeypatch.setattr(task_networks, "ASK_S", 0.02)
     rounds: list[Pings] = []

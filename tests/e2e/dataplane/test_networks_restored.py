@@ -120,18 +120,20 @@ def restart_twice(run: Run, interpreter: str, state: str) -> None:
 
 
 @pytest.mark.long
-def test_overlay_networks(state: str) -> None:
+def test_overlay_networks_survive_node_restarts(state: str) -> None:
     restart_twice(as_root, sys.executable, state)
 
 
 @pytest.mark.long
-def test_the_network_of_the_host(state: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_networking_survives_node_restarts(
+    state: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PYSWARM_HOST_NETWORK", "1")
     restart_twice(as_root, sys.executable, state)
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_ALL, reason="needs the programs for rootless networks")
-def test_rootless_networks(state: str) -> None:
+def test_rootless_networks_survive_node_restarts(state: str) -> None:
     os.chown(state, NOBODY, NOBODY)
     restart_twice(as_nobody, python(), state)

@@ -1,4 +1,4 @@
-"""Networks between tasks on nodes of an ordinary user, in a process of such a user."""
+"""Networks between tasks on nodes that run without root."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def tun() -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", device.parent], check=True)
 
 
-def test_a_node_says_that_it_may_not_open_the_device_of_its_stack(tun: Path) -> None:
+def test_node_reports_an_inaccessible_tun_device(tun: Path) -> None:
     """Else it would promise networks, and none of its tasks would start."""
     ask = "from pyswarm.dataplane.rootless.userns import missing; print(missing())"
     interpreter = python()
@@ -192,7 +192,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_nothing_is_left_of_a_node_that_was_killed() -> None:
+def test_killed_node_leaves_no_processes_behind() -> None:
     """Nor does a way outside that has broken stay so."""
     done = as_nobody(python(), "-c", KILLED)
     pids = done.stdout.split()
@@ -210,7 +210,7 @@ def is_live(pid: str) -> bool:
         return False
 
 
-def test_a_node_says_which_setting_of_the_kernel_forbids_networks() -> None:
+def test_node_reports_the_kernel_setting_that_prevents_networks() -> None:
     """The setting is changed in a user namespace, whose limits are its own."""
     told, tell = os.pipe()
     child = os.fork()

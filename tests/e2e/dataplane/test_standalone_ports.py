@@ -37,7 +37,7 @@ def greeting(port: int, timeout: float = WAIT_S) -> str:
 
 
 @pytest.mark.parametrize("is_same_number", [False, True])
-def test_a_published_port_leads_to_every_replica(is_same_number: bool) -> None:
+def test_published_port_reaches_every_replica(is_same_number: bool) -> None:
     (port,) = free_ports(1)
     target = port if is_same_number else 80
     with blocking.Cluster.init() as cluster:

@@ -34,7 +34,7 @@ def web(cli: Cli) -> str:
     return cli.until("n2", "ps -q --no-trunc", bool)
 
 
-def test_top_and_stats(cli: Cli, web: str) -> None:
+def test_docker_top_and_stats_report_on_a_task(cli: Cli, web: str) -> None:
     head, *rows = cli("n2", f"top {web}").splitlines()
     assert head.split()[:3] == ["UID", "PID", "PPID"]
     assert any("until [ -e" in row for row in rows)
@@ -49,7 +49,7 @@ def test_top_and_stats(cli: Cli, web: str) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py leaves its socket to Python
-def test_attaching_with_docker_py(cli: Cli, web: str) -> None:
+def test_docker_py_attaches_to_a_task(cli: Cli, web: str) -> None:
     client = docker.DockerClient(base_url=cli.environment("n2")["DOCKER_HOST"])
     try:
         found = client.containers.get(web)
@@ -66,7 +66,7 @@ def test_attaching_with_docker_py(cli: Cli, web: str) -> None:
         gc.collect()
 
 
-def test_attaching_and_waiting(cli: Cli, web: str) -> None:
+def test_attach_and_wait_return_output_and_exit_code(cli: Cli, web: str) -> None:
     """One client goes away; others hear all, and how it ends."""
     gone = cli.start("n2", "attach", web)
     assert gone.stdout is not None and gone.stdout.readline() == "out\n"

@@ -37,7 +37,7 @@ def web(cli: Cli) -> str:
     return cli.until("n2", "ps -q --no-trunc", bool)
 
 
-def test_running_commands(cli: Cli, web: str) -> None:
+def test_docker_exec_runs_commands_in_a_task(cli: Cli, web: str) -> None:
     look = 'cat "${PYSWARM_SECRETS_DIR:-/run/secrets}/pw"; echo $A; echo bad >&2; exit 3'
     done = cli.try_("n2", f"container exec {web} sh -c '{look}'")
     assert (done.returncode, done.stdout, done.stderr) == (3, "hunter2\n1\n", "bad\n")
@@ -54,7 +54,7 @@ def test_running_commands(cli: Cli, web: str) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py leaves its socket to Python
-def test_running_commands_with_docker_py(cli: Cli, web: str) -> None:
+def test_docker_py_exec_run_runs_commands_in_a_task(cli: Cli, web: str) -> None:
     client = docker.DockerClient(base_url=cli.environment("n2")["DOCKER_HOST"])
     try:
         found = client.containers.get(web)
@@ -70,7 +70,7 @@ def test_running_commands_with_docker_py(cli: Cli, web: str) -> None:
         gc.collect()
 
 
-def test_a_task_that_has_ended(cli: Cli, web: str) -> None:
+def test_exec_in_an_exited_task_fails(cli: Cli, web: str) -> None:
     cli("n2", f"kill {web}")
     cli.until("n2", f"inspect {web} --format '{{{{.State.Running}}}}'", "false".__eq__)
     done = cli.try_("n2", f"exec {web} true")

@@ -43,7 +43,7 @@ def cli() -> Iterator[Cli]:
 
 
 @pytest.mark.long
-def test_constraints_that_say_what_people_mean(cli: Cli) -> None:
+def test_extended_constraints_work_through_the_docker_cli(cli: Cli) -> None:
     wrong = cli.try_("n2", "service create --constraint 'node.labels.ram in 8, 64' nginx")
     assert "at character 20 of 'node.labels.ram in 8, 64'" in wrong.stderr
     assert "did you mean node.labels.ram in (8, 64)" in wrong.stderr
@@ -57,7 +57,7 @@ def test_constraints_that_say_what_people_mean(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_who_fails_again_and_again_waits_longer(cli: Cli) -> None:
+def test_restart_delay_grows_with_repeated_failures(cli: Cli) -> None:
     cli("n2", "service create -d --name crash busybox sh -c 'exit 3'")
     note = "failed 2 times, next try in 7 s"
     cli.until("n2", "service ps crash --no-trunc --format '{{.Error}}'", lambda text: note in text)
@@ -68,7 +68,7 @@ def test_who_fails_again_and_again_waits_longer(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_a_drain_without_a_gap(cli: Cli) -> None:
+def test_start_first_drain_keeps_a_task_until_its_replacement_runs(cli: Cli) -> None:
     """A label asks for it; without a place for its successor, the task stays."""
     cli("n2", "service create --name steady --constraint node.labels.gpu==yes -d nginx")
     where = "--label-add gpu=yes --label-add pyswarm.drain.order=start-first"
@@ -89,7 +89,7 @@ def test_a_drain_without_a_gap(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_a_rebalance_by_the_command(cli: Cli) -> None:
+def test_rebalance_command_plans_and_moves_tasks(cli: Cli) -> None:
     def rebalance(words: str) -> Result:
         socket = cli.folder / "n2" / "control.sock"
         return CliRunner().invoke(pyswarm, ["--on", str(socket), "rebalance", *words.split()])
@@ -111,7 +111,7 @@ def test_a_rebalance_by_the_command(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_neighbours_in_a_stack(cli: Cli) -> None:
+def test_stack_affinities_decide_placement(cli: Cli) -> None:
     cli("n2", "stack deploy --detach=false --resolve-image never -c - shop", stdin=SHOP)
     places = cli("n2", f"stack ps shop {PLACES}").splitlines()
     assert sorted(places) == [

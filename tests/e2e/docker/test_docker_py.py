@@ -140,7 +140,7 @@ def in_sequence(change: Callable[[], Any]) -> None:
 # -- objects
 
 
-def test_secrets_configs_and_networks(here: Any) -> None:
+def test_docker_py_manages_secrets_configs_and_networks(here: Any) -> None:
     labels = {"a": "b"}
     secret = here.secrets.create(name="key", data=b"secret", labels=labels)
     config = here.configs.create(name="conf", data=b"text", labels=labels)
@@ -168,7 +168,7 @@ def test_secrets_configs_and_networks(here: Any) -> None:
         here.secrets.get(secret.id)
 
 
-def test_services(here: Any) -> None:
+def test_docker_py_manages_services(here: Any) -> None:
     service = here.services.create(
         "busybox",
         ["sh", "-c", 'echo "I am $WHO"; exec sleep 100000'],
@@ -208,7 +208,7 @@ def test_services(here: Any) -> None:
     assert b"I am 1" in b"".join(following)  # it ends with the service
 
 
-def test_nodes_and_the_swarm(clients: list[Any], here: Any) -> None:
+def test_docker_py_manages_nodes_and_the_swarm(clients: list[Any], here: Any) -> None:
     there = clients[1]
     here.swarm.reload()
     tokens = here.swarm.attrs["JoinTokens"]
@@ -246,7 +246,7 @@ def test_nodes_and_the_swarm(clients: list[Any], here: Any) -> None:
 # -- the client below
 
 
-def test_the_api_client(clients: list[Any], here: Any) -> None:
+def test_docker_py_low_level_client_manages_the_swarm(clients: list[Any], here: Any) -> None:
     api, there = here.api, clients[1].api
     secret = api.create_secret("key", b"x")["ID"]
     config = api.create_config("conf", b"x")["ID"]
@@ -308,6 +308,6 @@ def test_the_api_client(clients: list[Any], here: Any) -> None:
     assert api.init_swarm("127.0.0.1", "127.0.0.1:0")
 
 
-def test_nothing_was_left_out(used: set[str], here: Any) -> None:
+def test_every_docker_py_swarm_method_is_covered(used: set[str], here: Any) -> None:
     assert used >= NEEDS_CONTAINERS
     assert sorted(set(offered()) - used) == []

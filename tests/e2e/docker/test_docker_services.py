@@ -107,7 +107,7 @@ def test_interrupted_streams_leave_nothing_behind(cli: Cli) -> None:
     cli("n2", "service rm talk")
 
 
-def test_events_of_a_while_ago(cli: Cli) -> None:
+def test_docker_events_replays_past_events(cli: Cli) -> None:
     cli("n2", "network create -d overlay watched")
     cli("n2", "network rm watched")
     line = "events --since 1h --until 0s --filter network=watched --format '{{.Action}}'"
@@ -115,7 +115,7 @@ def test_events_of_a_while_ago(cli: Cli) -> None:
     assert (shown[0], shown[-1]) == ("create", "remove")
 
 
-def test_a_stack(cli: Cli) -> None:
+def test_docker_stack_deploys_updates_and_removes_a_stack(cli: Cli) -> None:
     (cli.folder / "wordpress.yml").write_text(WORDPRESS)
     for name in ("db_password", "db_root_password"):
         (cli.folder / f"{name}.txt").write_text("secret")
@@ -136,7 +136,7 @@ def test_a_stack(cli: Cli) -> None:
     assert cli("n2", "stack ls --format '{{.Name}}'") == ""
 
 
-def test_tasks_are_containers(cli: Cli) -> None:
+def test_container_commands_work_on_tasks(cli: Cli) -> None:
     trap = "trap 'echo hung up' HUP; echo begun; while :; do sleep 0.05; done"
     cli("n2", f'service create -d --name boxed --restart-condition none busybox sh -c "{trap}"')
     id = cli.until("n2", "ps -q --filter name=boxed.1", bool)

@@ -41,7 +41,7 @@ def secrets(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.long
-def test_what_the_cli_deployed_goes_on_here(cli: Cli) -> None:
+def test_stack_deployed_by_the_docker_cli_can_be_updated_by_the_sdk(cli: Cli) -> None:
     cli("n2", f"{DEPLOY} blog")
     file = cli.folder / "stack.yml"
     with connect(cli) as cluster:
@@ -83,7 +83,7 @@ def test_what_the_cli_deployed_goes_on_here(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_the_cli_goes_on_when_the_first_version_is_gone(cli: Cli) -> None:
+def test_docker_cli_redeploys_after_the_first_secret_version_is_removed(cli: Cli) -> None:
     file = cli.folder / "stack.yml"
     cli("n2", "info")
     with connect(cli) as cluster:
@@ -100,7 +100,7 @@ def test_the_cli_goes_on_when_the_first_version_is_gone(cli: Cli) -> None:
 
 
 @pytest.mark.long
-def test_what_was_deployed_here_goes_on_with_the_cli(cli: Cli) -> None:
+def test_stack_deployed_by_the_sdk_can_be_updated_by_the_docker_cli(cli: Cli) -> None:
     file = cli.folder / "stack.yml"
     cli("n2", "info")
     with connect(cli) as cluster:

@@ -47,7 +47,7 @@ def promote(cli: Cli, node: str, name: str) -> None:
 
 
 @pytest.mark.long
-def test_a_swarm_by_the_cli_alone() -> None:
+def test_docker_cli_forms_a_swarm_that_survives_losing_its_leader() -> None:
     with opened() as cli:
         cli("n2", "swarm init --listen-addr 127.0.0.2:0 --advertise-addr 127.0.0.2")
         assert "joined a swarm as a manager" in join(cli, "n3", "manager")
@@ -79,7 +79,7 @@ def test_a_swarm_by_the_cli_alone() -> None:
 
 
 @pytest.mark.long
-def test_locking_and_beginning_anew() -> None:
+def test_docker_cli_unlocks_a_swarm_and_forces_a_new_cluster() -> None:
     with opened() as cli:
         init = "swarm init --listen-addr 127.0.0.2:0 --advertise-addr 127.0.0.2"
         cli("n2", f"{init} --autolock")

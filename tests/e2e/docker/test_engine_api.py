@@ -1,4 +1,4 @@
-"""The Engine API over a real socket: who may connect, docker-py's swarm, and joining by token."""
+"""The Engine API over a real socket: access control, docker-py, and joining by token."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def served(tmp_path: Path) -> AsyncIterator[str]:
     assert not os.path.exists(path)
 
 
-async def test_the_socket_is_for_owner_and_group_and_goes_with_the_daemon(tmp_path: Path) -> None:
+async def test_socket_has_mode_660_and_is_removed_on_exit(tmp_path: Path) -> None:
     left_over = socket.socket(socket.AF_UNIX)
     left_over.bind(str(tmp_path / "s.sock"))
     left_over.close()
@@ -64,7 +64,7 @@ async def test_the_socket_is_for_owner_and_group_and_goes_with_the_daemon(tmp_pa
         assert (tmp_path / "file").read_text() == "precious"
 
 
-def test_tcp_is_for_loopback_addresses() -> None:
+def test_plain_tcp_is_limited_to_loopback_addresses() -> None:
     assert str(parse_address("tcp://127.0.0.1")) == "tcp://127.0.0.1:2375"
     assert str(parse_address("tcp://[::1]:99")) == "tcp://[::1]:99"
     assert str(parse_address("tcp://localhost:99")) == "tcp://127.0.0.1:99"
@@ -87,7 +87,7 @@ PAGES = [
 ]
 
 
-async def test_over_tcp_no_web_page_is_answered(tmp_path: Path) -> None:
+async def test_browser_requests_over_tcp_are_rejected(tmp_path: Path) -> None:
     address = "127.0.0.77"
     (port,) = free_ports(1, address)
     async with hosted(tmp_path) as one, trio.open_nursery() as nursery:
@@ -174,7 +174,7 @@ async def test_scaling_leaves_tasks_up_to_date(tmp_path: Path) -> None:
         assert await count() < 3
 
 
-async def test_the_root_is_replaced_by_the_settings(tmp_path: Path) -> None:
+async def test_swarm_update_rotates_the_root_ca(tmp_path: Path) -> None:
     """As `docker swarm ca --rotate` does it: the counter is raised; the swarm shows the rest."""
     async with hosted(tmp_path, TlsNetwork()) as host:
         await host.init(InitSwarm(listen_addr="127.0.0.2:0"))
@@ -213,7 +213,7 @@ async def test_the_root_is_replaced_by_the_settings(tmp_path: Path) -> None:
         assert (await swarm())["Spec"] == spec
 
 
-async def test_why_a_join_is_refused(tmp_path: Path) -> None:
+async def test_rejected_joins_return_dockers_error_messages(tmp_path: Path) -> None:
     """Recorded: golden/errors.jsonl, "inactive node; n1 is leader"."""
     async with (
         hosted(tmp_path / "a", TlsNetwork()) as one,

@@ -189,7 +189,7 @@ async def guarded(directory: Path) -> AsyncIterator[tuple[str, TokenServer]]:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_registry_that_wants_tokens(tmp_path: Path) -> None:
+async def test_registry_token_authentication_works(tmp_path: Path) -> None:
     client = RegistryClient()
     async with guarded(tmp_path) as (host, tokens):
         bearer = {"Authorization": f"Bearer {tokens.token('pull', 'push')}"}
@@ -203,7 +203,7 @@ async def test_a_registry_that_wants_tokens(tmp_path: Path) -> None:
         assert tokens.seen[-1].startswith("Basic ")
 
 
-async def test_refresh_tokens_and_tokens_given_at_once(tmp_path: Path) -> None:
+async def test_identity_and_registry_tokens_are_accepted(tmp_path: Path) -> None:
     client = RegistryClient()
     async with guarded(tmp_path) as (host, tokens):
         bearer = {"Authorization": f"Bearer {tokens.token('pull', 'push')}"}
@@ -225,7 +225,7 @@ async def test_refresh_tokens_and_tokens_given_at_once(tmp_path: Path) -> None:
 HTPASSWD = "u:$2b$04$abcdefghijklmnopqrstuufznL8bkzdtHwLhca4To/v9Lo9bA7fR6\n"
 
 
-async def test_a_registry_that_wants_a_password_at_once(tmp_path: Path) -> None:
+async def test_registry_basic_authentication_works(tmp_path: Path) -> None:
     client = RegistryClient()
     known = tmp_path / "known"
     known.write_text(HTPASSWD, encoding="ascii")
@@ -250,7 +250,7 @@ class NoHost:
     executor = member = node
 
 
-async def test_no_registry_is_asked_about_the_names_of_a_nodes_own_programs() -> None:
+async def test_locally_registered_images_are_not_resolved_in_a_registry() -> None:
     asked = []
 
     class Recorder:
@@ -277,7 +277,9 @@ async def log_in(server: str, version: str = "1.50", **fields: str) -> tuple[int
     return answer.status, said.get("message", said)
 
 
-async def test_logging_in(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_login_responses_match_docker(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Texts and statuses as of Docker 20.10 with the same registries; newer engines say 401."""
     good, bad = {"username": "u", "password": "pass"}, {"username": "u", "password": "wr0ng"}
     caplog.set_level("DEBUG")

@@ -1,4 +1,4 @@
-"""The Engine API over TLS: which clients are served, and who they are to admission and events."""
+"""The Engine API over TLS: client authentication, and the caller in admission and events."""
 
 from __future__ import annotations
 
@@ -174,7 +174,7 @@ async def test_only_clients_of_the_ca_are_served(tmp_path, pki):
             assert await ping(port, pki, headers=b"Origin: https://page.example\r\n") == 403
 
 
-async def test_silent_clients_keep_nobody_out_and_are_dropped(tmp_path, pki, monkeypatch):
+async def test_idle_clients_do_not_block_others_and_are_dropped(tmp_path, pki, monkeypatch):
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 8)
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT_S", 3600)
     async with (
@@ -191,7 +191,7 @@ async def test_silent_clients_keep_nobody_out_and_are_dropped(tmp_path, pki, mon
                 assert await silent.receive_some() == b""
 
 
-async def test_without_tls_a_read_only_port_serves_all_but_web_pages(tmp_path):
+async def test_read_only_port_without_tls_rejects_only_browser_requests(tmp_path):
     [port] = free_ports(1, "127.0.0.1")
     addresses = [f"tcp://127.0.0.1:{port}"]
     async with hosted(tmp_path / "a") as host, trio.open_nursery() as nursery:
@@ -203,7 +203,7 @@ async def test_without_tls_a_read_only_port_serves_all_but_web_pages(tmp_path):
         nursery.cancel_scope.cancel()
 
 
-def test_addresses_with_tls():
+def test_tls_allows_listening_on_non_loopback_addresses():
     assert str(parse_address("tcp://0.0.0.0", tls=True)) == "tcp://0.0.0.0:2376"
     assert str(parse_address("tcp://[::]:99", tls=True)) == "tcp://[::]:99"
     for text in ("tcp://:2376", "tcp://host"):

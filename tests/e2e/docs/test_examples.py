@@ -22,7 +22,7 @@ def _run(name: str, *args: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
-def test_an_orchestrator_of_ones_own_keeps_services_running() -> None:
+def test_custom_orchestrator_keeps_services_running() -> None:
     command = [sys.executable, "-u", str(EXAMPLES / "own_orchestrator.py"), "100"]
     wanted = {f"steady.{slot}" for slot in (1, 2, 3, 4)}
     told = []
@@ -57,7 +57,7 @@ def test_the_gpu_queue_does_what_the_guide_shows() -> None:
     assert len((EXAMPLES / "gpu_queue.py").read_text().splitlines()) <= 100
 
 
-def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
+def test_job_farm_reports_the_log_and_exit_code_of_each_job() -> None:
     code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
     assert code == 1
     assert told == "passed (0): echo hello\nhello\nfailed (3): sh -c 'echo oops; exit 3'\noops\n"

@@ -1,4 +1,4 @@
-"""The tables and numbers of docs/executors.md are the code's."""
+"""The tables and numbers in docs/executors.md match the code."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_the_table_of_fields_is_what_the_executors_declare() -> None:
     assert shown == table()
 
 
-def test_its_numbers_are_ours() -> None:
+def test_documented_executor_limits_match_the_code() -> None:
     assert f"{LOG_SIZE_BYTES_MAX // 2**20} MiB × {LOG_FILES_MAX}" in TEXT
     assert f"({STOP_GRACE_SECONDS:.0f} s by default)" in TEXT
     assert f"{LOG_LINES_MAX:,} lines" in TEXT

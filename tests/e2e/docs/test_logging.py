@@ -1,4 +1,4 @@
-"""The list of events in docs/monitoring.md is whole."""
+"""The list of events in docs/monitoring.md is complete."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 DOCS = Path(__file__).parents[3] / "docs"
 
 
-def test_the_list_of_events_is_whole() -> None:
+def test_every_log_event_is_documented() -> None:
     """Every event that the code names is on the page, and none else."""
     source = Path(__file__).parents[3] / "src" / "pyswarm"
     named = set()

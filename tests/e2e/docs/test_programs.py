@@ -16,13 +16,13 @@ from documented import ROOT, Program, programs, run
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 
 
-def test_what_a_comment_promises_is_found_missing(tmp_path: Path) -> None:
+def test_output_promised_by_a_comment_is_checked(tmp_path: Path) -> None:
     for text in ("1 + 1  # 3", "print('a')  # 'b'", "1 + 1  # NotFound"):
         with pytest.raises(AssertionError):
             run(Program("a page", text), tmp_path)
 
 
-def test_released_programs_run_where_they_have_changed(
+def test_released_programs_run_if_they_differ_from_current_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "docs").mkdir()
@@ -42,7 +42,9 @@ def test_released_programs_run_where_they_have_changed(
         for one in programs()
     ],
 )
-def test_it_runs(program: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_program_runs(
+    program: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     if program.is_released:  # it may use what has been deprecated since
         warnings.simplefilter("ignore", DeprecationWarning)

@@ -117,7 +117,7 @@ def test_the_demonstration_runs_all_its_steps(arguments: list[str], tmp_path: Pa
 
 
 @pytest.mark.long
-def test_ctrl_c_in_the_middle_leaves_nothing(tmp_path: Path) -> None:
+def test_ctrl_c_leaves_no_processes_or_files(tmp_path: Path) -> None:
     program = start(tmp_path, *DEMO)
     read_until(program, "accepted by the new leader")
     pids = below(program.pid)

@@ -65,7 +65,7 @@ def post(url: str) -> tuple[int, dict]:
 
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Flask", "Django"])
-def test_a_web_application(page: Path, framework: str, tmp_path: Path) -> None:
+def test_web_application_recipe_runs_its_tasks(page: Path, framework: str, tmp_path: Path) -> None:
     pytest.importorskip(framework.lower(), reason=NEEDED)
     text = section(page, framework)
     (tmp_path / "app.py").write_text(BLOCK.findall(text)[0])
@@ -120,7 +120,7 @@ def test_reloading_and_recycling_workers_keeps_the_tasks(
     trio.run(until, lambda: not task.is_running(), DEADLINE_S)
 
 
-def test_a_script(page: Path, tmp_path: Path) -> None:
+def test_script_recipe_runs(page: Path, tmp_path: Path) -> None:
     (tmp_path / "script.py").write_text(BLOCK.findall(section(page, "A script"))[0])
     for _ in ("creates the swarm", "opens it again"):
         with running(["script.py"], tmp_path) as process:
@@ -128,7 +128,9 @@ def test_a_script(page: Path, tmp_path: Path) -> None:
         assert process.returncode == 0
 
 
-def test_a_notebook(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notebook_recipe_runs_in_a_jupyter_kernel(
+    page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name))
     manager = pytest.importorskip("jupyter_client.manager", reason=NEEDED)

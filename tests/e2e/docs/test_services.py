@@ -1,4 +1,4 @@
-"""The tables of docs/services.md say what the code does."""
+"""The tables in docs/services.md match the code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "services.md"
 TEXT = " ".join(PAGE.read_text(encoding="utf-8").split())
 
 
-def test_its_numbers_are_ours() -> None:
+def test_documented_service_defaults_match_the_code() -> None:
     assert f"| monitor | {UPDATE_MONITOR:g} s; {ROLLBACK_MONITOR:g} s |" in TEXT
     assert f"`restart_delay` | {RESTART_DELAY:g} s" in TEXT
     assert f"A slot keeps {TASK_HISTORY} tasks" in TEXT
@@ -24,6 +24,6 @@ def test_its_numbers_are_ours() -> None:
     assert "times out after four seconds" in TEXT
 
 
-def test_every_form_is_named() -> None:
+def test_every_add_and_remove_keyword_is_documented() -> None:
     for name in LIST_OPTIONS:
         assert f"`{name}_…`" in TEXT or f"`{name}_add`" in TEXT, name

@@ -26,7 +26,7 @@ TODAYS, *RELEASED = versions("docs/tutorial.md")
     [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)],
     ids=lambda page: page.parts[-3],
 )
-def test_it_prints_what_it_shows(page: Path, tmp_path: Path) -> None:
+def test_tutorial_prints_the_documented_output(page: Path, tmp_path: Path) -> None:
     text = page.read_text(encoding="utf-8").replace("8080", str(free_ports(1)[0]))
     typed = "\n".join(BLOCK.findall(text)) + "\n"
     command = [sys.executable, "-m", "asyncio"]

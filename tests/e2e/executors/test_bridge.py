@@ -1,4 +1,4 @@
-"""An agent on real executors: whole lives of tasks, and what cancels what."""
+"""The bridge between an agent and real executors: task lifecycles, cancellation and errors."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def open_harness(executor: Executor, **options: object) -> AsyncIterator[H
         yield harness
 
 
-async def test_lives_of_processes() -> None:
+async def test_process_task_outcomes_are_reported() -> None:
     shell = ShellBehaviours()
     async with open_harness(ProcessExecutor()) as harness:
         harness.assign(
@@ -121,7 +121,7 @@ async def test_lives_of_processes() -> None:
         await harness.until("paused", TaskState.RUNNING)
 
 
-async def test_lives_of_functions() -> None:
+async def test_function_task_outcomes_are_reported() -> None:
     spells = CallableBehaviours()
     async with open_harness(CallableExecutor(spells.images())) as harness:
         harness.assign(
@@ -220,7 +220,9 @@ CANCELS = [
 
 
 @pytest.mark.parametrize(("first", "second", "cancelled"), CANCELS)
-async def test_what_cancels_what(first: Operation, second: Operation, cancelled: bool) -> None:
+async def test_later_operation_cancels_or_waits_for_the_running_one(
+    first: Operation, second: Operation, cancelled: bool
+) -> None:
     async with open_slow() as (slow, bridge, posted):
         bridge.perform(perform(first))  # type: ignore[attr-defined]
         await trio.testing.wait_all_tasks_blocked()
@@ -254,7 +256,7 @@ async def test_connections_may_take_longer_than_the_grace_period(
         assert posted == []
 
 
-async def test_what_is_under_way_is_not_begun_twice() -> None:
+async def test_operation_in_progress_is_not_started_twice() -> None:
     async with open_slow() as (slow, bridge, posted):
         for _ in range(3):
             bridge.perform(perform(Op.START))  # type: ignore[attr-defined]
@@ -275,7 +277,9 @@ async def test_what_is_under_way_is_not_begun_twice() -> None:
         (OSError(28, "No space left"), TaskFailed, "OSError: [Errno 28] No space left"),
     ],
 )
-async def test_errors_are_answers(error: Exception, kind: type, text: str) -> None:
+async def test_executor_errors_are_returned_as_operation_results(
+    error: Exception, kind: type, text: str
+) -> None:
     async with open_slow() as (slow, bridge, posted):
         slow.error = error
         bridge.perform(perform(Op.WAIT))  # type: ignore[attr-defined]
@@ -295,7 +299,7 @@ class ProbedExecutor(SlowExecutor):
 
 @pytest.mark.parametrize("operation", [Op.WAIT, Op.START])
 @pytest.mark.parametrize("error", [TaskGone("who?"), TemporaryFailure("later")])
-async def test_errors_beside_a_health_check_are_answers(
+async def test_errors_for_a_task_with_a_health_check_are_returned_as_results(
     operation: Operation, error: SwarmError, caplog: pytest.LogCaptureFixture
 ) -> None:
     """As after a restart, when the node asks for a task that ended with its last life."""
@@ -325,7 +329,7 @@ CONTAINER = ContainerSpec(
 )
 
 
-async def test_payloads_are_opened_and_templates_expanded() -> None:
+async def test_payloads_are_decrypted_and_templates_expanded() -> None:
     def expand_task(task: Task, description: NodeDescription) -> Task:
         assert task.spec.container is not None
         env = tuple(e.replace("{{.Node.Hostname}}", description.hostname) for e in CONTAINER.env)
@@ -354,7 +358,7 @@ async def test_payloads_are_opened_and_templates_expanded() -> None:
     assert "hunter" not in repr(slow.seen)
 
 
-async def test_a_payload_that_cannot_be_opened_rejects_the_task() -> None:
+async def test_payload_that_cannot_be_decrypted_rejects_the_task() -> None:
     secret = Dependency("secret", "sid", "password", SEALED)
     config = Dependency("config", "cid", "app", Plain(b""))
     async with open_harness(SlowExecutor()) as harness:

@@ -19,13 +19,15 @@ from pyswarm.testing.programs import PROGRAM_CHECKS
 
 
 @pytest.mark.parametrize("check", (*EXECUTOR_CHECKS, *PROGRAM_CHECKS), ids=check_name)
-async def test_processes(check: Check) -> None:
+async def test_process_executor_passes_the_conformance_tests(check: Check) -> None:
     await run_check(check, ProcessExecutor, ShellBehaviours())
 
 
 @pytest.mark.parametrize("own_thread", [True, False], ids=["own-thread", "host-loop"])
 @pytest.mark.parametrize("check", (*EXECUTOR_CHECKS, treats_fields_as_declared), ids=check_name)
-async def test_functions(check: Check, own_thread: bool) -> None:
+async def test_callable_executor_passes_the_conformance_tests(
+    check: Check, own_thread: bool
+) -> None:
     behaviours = CallableBehaviours()
     images, checks = behaviours.images(), behaviours.checks()
 

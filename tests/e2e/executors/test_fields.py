@@ -32,7 +32,7 @@ def test_every_field_is_in_every_table_and_has_a_sample() -> None:
     assert set(SAMPLES) == {name for name in known if not name.startswith("resources.")}
 
 
-def test_an_ordinary_user_gets_nothing_as_root() -> None:
+def test_root_only_fields_are_not_supported_for_an_ordinary_user() -> None:
     table = as_ordinary_user(PROCESSES)
     assert Support.AS_ROOT not in table.values()
     assert table["read_only"] is Support.REJECTED
@@ -41,7 +41,7 @@ def test_an_ordinary_user_gets_nothing_as_root() -> None:
 
 
 @pytest.mark.parametrize("name", EXECUTORS)
-async def test_limits_are_taken(name: str) -> None:
+async def test_resource_limits_are_accepted(name: str) -> None:
     limits = ResourceRequirements(Limits(10**8, 64 << 20, 20), swap_bytes=0, memory_swappiness=10)
     task = task_context(
         Task("t1", "s1", TaskSpec(ContainerSpec("app"), resources=limits)), hostname=""

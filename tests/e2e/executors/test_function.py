@@ -1,4 +1,4 @@
-"""What only functions can do: raise, return anything, block their loop, come by the thousand."""
+"""The callable executor: exceptions, return values, blocking functions and many tasks."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def test_an_exception_ends_its_task_with_a_traceback_in_the_log(own_thread
 
 
 @BOTH
-async def test_a_group_of_exceptions_too(own_thread: bool) -> None:
+async def test_exception_group_fails_the_task(own_thread: bool) -> None:
     async def fail() -> None:
         raise KeyError("inner")
 
@@ -69,7 +69,7 @@ async def test_a_group_of_exceptions_too(own_thread: bool) -> None:
     ],
     ids=repr,
 )
-async def test_what_it_returns_is_its_exit_code(result: object, code: int) -> None:
+async def test_return_value_becomes_the_exit_code(result: object, code: int) -> None:
     async def function(task: TaskContext) -> object:
         await trio.lowlevel.checkpoint()
         if isinstance(result, BaseException):
@@ -100,7 +100,7 @@ async def test_stopping_cancels_and_leaves_time_to_clean_up(own_thread: bool) ->
 
 
 @BOTH
-async def test_stopping_before_it_began(own_thread: bool) -> None:
+async def test_task_stopped_before_it_runs_exits_with_143(own_thread: bool) -> None:
     began = []
 
     async def function(task: TaskContext) -> None:
@@ -113,7 +113,7 @@ async def test_stopping_before_it_began(own_thread: bool) -> None:
         assert (await bench.executor.wait(id)).code == 143
 
 
-async def test_what_blocks_its_own_thread_leaves_the_host_alone() -> None:
+async def test_blocking_function_does_not_block_the_host_loop() -> None:
     release = threading.Event()
 
     async def function(task: TaskContext) -> None:
@@ -128,7 +128,7 @@ async def test_what_blocks_its_own_thread_leaves_the_host_alone() -> None:
         assert (await bench.executor.wait(id)).code == 0
 
 
-async def test_arguments_secrets_and_configs() -> None:
+async def test_function_receives_arguments_secrets_and_configs() -> None:
     seen: list[TaskContext] = []
 
     async def function(task: TaskContext) -> None:
@@ -142,7 +142,7 @@ async def test_arguments_secrets_and_configs() -> None:
     assert (task.node_id, task.hostname) == ("node1", "host1")
 
 
-async def test_registered_functions_take_each_others_place() -> None:
+async def test_registering_a_function_again_replaces_it() -> None:
     async def one(task: TaskContext) -> None:
         await trio.lowlevel.checkpoint()
         task.log("one")
@@ -169,7 +169,7 @@ async def test_a_log_is_bounded() -> None:
         assert (len(lines), lines[0]) == (LOG_LINES_MAX, "5")
 
 
-async def test_a_thousand_tasks() -> None:
+async def test_thousand_tasks_start_and_stop() -> None:
     async def function(task: TaskContext) -> int:
         await trio.sleep_forever()
         return 1
@@ -182,7 +182,7 @@ async def test_a_thousand_tasks() -> None:
         assert {(await bench.executor.wait(id)).code for id in ids} == {143}
 
 
-async def test_a_closed_executor_takes_no_more() -> None:
+async def test_closed_executor_rejects_new_tasks() -> None:
     async with open_bench(CallableBehaviours().images()["runs"]) as bench:
         await bench.executor.aclose()
         with pytest.raises(TaskFailed, match="closed"):

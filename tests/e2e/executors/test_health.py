@@ -54,7 +54,7 @@ async def test_a_process_that_is_never_healthy_fails_while_starting() -> None:
         assert status.message == f"starting: {why}"
 
 
-async def test_a_task_that_starts_says_which_checks_have_failed() -> None:
+async def test_starting_task_reports_its_failed_checks() -> None:
     check = Healthcheck(("CMD", "no-such-program"), interval=0.02, retries=100_000)
     container = attrs.evolve(SHELL.shell(FOREVER), healthcheck=check)
     async with open_harness(ProcessExecutor()) as harness:
@@ -105,7 +105,9 @@ async def test_a_check_that_takes_too_long_fails_and_leaves_nothing_behind() -> 
     ("code", "state", "err"),
     [(0, TaskState.COMPLETE, ""), (3, TaskState.FAILED, "task: non-zero exit (3)")],
 )
-async def test_ending_before_the_first_success(code: int, state: TaskState, err: str) -> None:
+async def test_exit_before_the_first_successful_check_is_reported(
+    code: int, state: TaskState, err: str
+) -> None:
     container = checked(f"exit {code}", "exit 1", retries=1000)
     async with open_harness(ProcessExecutor()) as harness:
         harness.assign(make_task(container=container))
@@ -115,7 +117,7 @@ async def test_ending_before_the_first_success(code: int, state: TaskState, err:
         assert status.err == err
 
 
-async def test_stopping_while_not_yet_healthy() -> None:
+async def test_task_can_be_stopped_before_it_is_healthy() -> None:
     container = attrs.evolve(checked(FOREVER, "exit 1", retries=100_000), stop_grace_period=5.0)
     async with open_harness(ProcessExecutor()) as harness:
         harness.assign(make_task(container=container))
@@ -124,7 +126,7 @@ async def test_stopping_while_not_yet_healthy() -> None:
         await harness.until("t1", TaskState.SHUTDOWN)
 
 
-async def test_functions() -> None:
+async def test_health_checks_work_for_function_tasks() -> None:
     moods = {"well": True, "hangs": True}
 
     async def work(task: TaskContext) -> None:
@@ -163,7 +165,7 @@ async def test_functions() -> None:
         await harness.until("v", TaskState.RUNNING)
 
 
-async def test_none_means_no_check() -> None:
+async def test_health_check_none_disables_the_check() -> None:
     container = attrs.evolve(SHELL.runs("x"), healthcheck=Healthcheck(("NONE",)))
     async with open_harness(ProcessExecutor()) as harness:
         harness.assign(make_task(container=container))

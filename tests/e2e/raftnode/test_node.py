@@ -127,7 +127,7 @@ async def test_any_member_takes_proposals_and_all_apply_them() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_many_at_once() -> None:
+async def test_concurrent_proposals_are_each_applied_once() -> None:
     async with group() as swarm:
         results: list[int] = []
 
@@ -141,7 +141,7 @@ async def test_many_at_once() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_what_apply_refuses_reaches_the_proposer() -> None:
+async def test_error_from_apply_reaches_the_proposer() -> None:
     async with group() as swarm:
         for node in swarm.nodes.values():
             with pytest.raises(InvalidArgument, match="refused"):
@@ -182,7 +182,7 @@ async def test_without_a_majority_nothing_is_accepted() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_snapshots_shorten_the_log_and_bring_up_a_member_that_was_away() -> None:
+async def test_snapshots_compact_the_log_and_catch_up_a_lagging_member() -> None:
     async with group(snapshot_entries=20) as swarm:
         leader = await swarm.leader()
         away = next(id for id in swarm.nodes if id != leader.replica.id)
@@ -228,7 +228,7 @@ async def test_garbage_is_dropped() -> None:
 # -- real sockets, disks and processes
 
 
-async def test_over_tcp_with_tls_and_sealed_disks(tmp_path) -> None:
+async def test_group_works_over_tls_with_encrypted_storage(tmp_path) -> None:
     server, client = tls_contexts(tmp_path)
     addresses = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
     async with AsyncExitStack() as stack:
@@ -321,7 +321,7 @@ class Process:
 
 @pytest.mark.parametrize("program", [TODAYS, *OLDER])
 @pytest.mark.long
-def test_the_example_survives_kill_9_of_any_one(program: Path, tmp_path: Path) -> None:
+def test_example_survives_kill_9_of_any_member(program: Path, tmp_path: Path) -> None:
     ports = free_ports(3)
     members = {id: Process(program, id, ports, tmp_path) for id in (1, 2, 3)}
     try:
@@ -341,7 +341,7 @@ def test_the_example_survives_kill_9_of_any_one(program: Path, tmp_path: Path) -
             member.end()
 
 
-def test_addresses() -> None:
+def test_invalid_addresses_are_rejected() -> None:
     for address in ("", "host", "host:", ":1", "host:x", "host:70000", "host:²"):
         with pytest.raises(InvalidArgument):
             TcpTransport(address)

@@ -1,4 +1,4 @@
-"""Frames between processes' sockets: TLS and plain, slow peers, peers that go and come back."""
+"""The Raft transport over TLS and plain sockets, with slow and reconnecting peers."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_frames_of_all_sizes_arrive_whole_and_in_order(contexts) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_what_a_slow_peer_does_not_take_waits_and_no_more_than_so_much(contexts) -> None:
+async def test_send_queue_for_a_slow_peer_is_bounded(contexts) -> None:
     here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
     one, other = TcpTransport(here, **contexts), TcpTransport(there, **contexts)
     got, ignored = Mailbox(), Mailbox()
@@ -146,7 +146,9 @@ async def test_a_peer_that_comes_back_is_reached_again(contexts) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_claimed_addresses_fill_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_links_to_claimed_addresses_are_bounded_and_expire(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """What is no address is dropped, no more than so many are tried, and none is kept for ever."""
     monkeypatch.setattr("pyswarm.raftnode.transport.LINKS_MAX", 5)
     monkeypatch.setattr("pyswarm.raftnode.transport.RECONNECT_SECONDS", 0.01)
@@ -168,7 +170,7 @@ async def test_claimed_addresses_fill_nothing(monkeypatch: pytest.MonkeyPatch) -
         nursery.cancel_scope.cancel()
 
 
-async def test_strangers_are_sent_away(tmp_path) -> None:
+async def test_unauthenticated_peers_are_disconnected(tmp_path) -> None:
     server, client = tls_contexts(tmp_path)
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
@@ -190,7 +192,7 @@ async def test_strangers_are_sent_away(tmp_path) -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_a_channel_is_no_blocking_socket() -> None:
+def test_channel_socket_is_non_blocking() -> None:
     """What ``taken_over`` relies on: a socket made from a descriptor shares its file."""
     one, other = socket.socketpair()
     with one, other:
@@ -204,7 +206,7 @@ def test_a_channel_is_no_blocking_socket() -> None:
 # -- the node on top of it
 
 
-async def test_metrics(tmp_path) -> None:
+async def test_metrics_count_proposals_elections_and_syncs(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
     log = directory.log(Identity("group", "1"))
     transport = MemoryTransport({}, "a")
@@ -227,13 +229,13 @@ async def test_metrics(tmp_path) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_without_a_disk_nothing_is_said_of_it() -> None:
+async def test_sync_metrics_are_absent_without_a_disk() -> None:
     async with group() as swarm:
         assert (await swarm.leader()).metrics().syncs is None
 
 
 @pytest.mark.virtual_time
-async def test_a_removed_member_keeps_nobody_waiting() -> None:
+async def test_calls_on_a_removed_member_raise_unavailable() -> None:
     async with group() as swarm:
         leader = await swarm.leader()
         other = next(node for node in swarm.nodes.values() if node is not leader)
@@ -242,7 +244,7 @@ async def test_a_removed_member_keeps_nobody_waiting() -> None:
             await other.propose(b"x", timeout=60.0)
 
 
-async def test_a_large_state_is_written_in_proportion_to_the_log() -> None:
+async def test_large_state_is_snapshotted_in_proportion_to_log_growth() -> None:
     class Large(Log):
         taken = 0
 
@@ -266,7 +268,7 @@ async def test_a_large_state_is_written_in_proportion_to_the_log() -> None:
     assert node.machine.taken == 1  # the next one when the log has grown by 100,000 bytes, too
 
 
-async def test_what_the_state_machine_raises_ends_the_member() -> None:
+async def test_state_machine_error_stops_the_member() -> None:
     class Failing(Log):
         def snapshot(self) -> bytes:
             raise RuntimeError("no state")
@@ -323,7 +325,7 @@ def alone_on(disk: MemoryStorage) -> RaftNode:
     return RaftNode(Log(), disk, transport, id=1, founders={1: "a"}, tick_seconds=0.01)
 
 
-async def test_a_disk_that_fails_ends_the_member() -> None:
+async def test_disk_failure_stops_the_member() -> None:
     disk = FailingDisk()
     with pytest.raises(WriteFailed, match="broken"):
         async with run_raft(alone_on(disk)) as node:
@@ -334,7 +336,7 @@ async def test_a_disk_that_fails_ends_the_member() -> None:
             await trio.sleep_forever()
 
 
-async def test_a_full_disk_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_member_resumes_after_a_full_disk_is_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyswarm.raft.pipeline.RETRY_SECONDS", 0.05)
     disk = FailingDisk()
     async with run_raft(alone_on(disk)) as node:
@@ -363,7 +365,7 @@ class SlowDisk(MemoryStorage):
             super().submit(batch, done)
 
 
-def test_nothing_is_written_twice_because_a_refusal_came_late() -> None:
+def test_late_write_failure_does_not_cause_a_duplicate_write() -> None:
     """Given again behind later writes it would cut their entries off, after they were promised."""
     trio.run(refused_late, SlowDisk(), clock=MockClock(autojump_threshold=0))
 

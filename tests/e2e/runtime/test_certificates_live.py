@@ -93,7 +93,7 @@ async def test_a_rotation_with_managers_and_a_worker(tmp_path: Path) -> None:
             assert len(await founder.nodes.list()) == 5
 
 
-async def test_one_that_waits_for_a_node_that_is_down(tmp_path: Path) -> None:
+async def test_root_rotation_waits_for_a_node_that_is_down(tmp_path: Path) -> None:
     """Called off, begun anew with a root of one's own, over a restart of the manager."""
     path = tmp_path / "founder"
     async with founded(state_dir=path) as founder:
@@ -138,7 +138,7 @@ async def is_done(cluster: Cluster) -> bool:
     return (await cluster.ca_rotation()).is_done
 
 
-async def test_an_external_authority_signs_and_no_key_is_in_the_swarm() -> None:
+async def test_external_ca_signs_without_a_root_key_in_the_swarm() -> None:
     root = RootCA.create(SystemClock().realtime())
     asked: list[SigningRequest] = []
 
@@ -170,7 +170,7 @@ async def test_an_external_authority_signs_and_no_key_is_in_the_swarm() -> None:
             assert founder._member.node.store.swarm.root_ca.key == b""
 
 
-async def test_an_external_authority_that_signs_something_else_is_refused() -> None:
+async def test_wrong_certificate_from_an_external_ca_is_rejected() -> None:
     root = RootCA.create(SystemClock().realtime())
     other = RootCA.create(SystemClock().realtime())
 
@@ -184,7 +184,7 @@ async def test_an_external_authority_that_signs_something_else_is_refused() -> N
             pass
 
 
-async def test_locking_encrypts_the_key_and_brings_a_new_one(tmp_path: Path) -> None:
+async def test_autolock_replaces_and_encrypts_the_node_key(tmp_path: Path) -> None:
     """The key that lay on the disk in clear counts no more."""
     path = tmp_path / "founder"
     file = path / "certificates" / "swarm-node.key"
@@ -206,7 +206,7 @@ async def test_locking_encrypts_the_key_and_brings_a_new_one(tmp_path: Path) -> 
         assert file.read_bytes() == credentials(founder).key_pem
 
 
-async def test_a_certificate_that_does_not_prove_the_node_is_refused_at_the_start(
+async def test_mismatched_node_certificate_is_rejected_at_startup(
     tmp_path: Path,
 ) -> None:
     """Before anything is changed, also where a new cluster is to be made."""
@@ -275,7 +275,7 @@ class Strict(CallableExecutor):
         return attrs.evolve(super().describe(), fips=True)
 
 
-async def test_a_swarm_in_fips_mode_takes_no_other_nodes() -> None:
+async def test_fips_swarm_rejects_non_fips_nodes() -> None:
     async with founded(executor=Strict({"sleeper": sleeper}, own_thread=False)) as founder:
         token = await founder.join_token("worker")
         assert token.startswith("SWMTKN-2-1-")
@@ -294,7 +294,7 @@ async def test_a_hot_backup_has_the_certificate(tmp_path: Path) -> None:
         await disk.aclose()
 
 
-def test_without_await_and_without_certificates() -> None:
+def test_blocking_root_rotation_completes_without_tls() -> None:
     """Nodes of one process have none, so there is nothing to wait for."""
     with blocking.Cluster.init(network=MemoryNetwork(), executor=executor()) as cluster:
         token, old = cluster.join_token("worker"), cluster.swarm().root_ca.cert

@@ -1,4 +1,4 @@
-"""Most managers lost for good, and a swarm forced to begin anew from what is left."""
+"""Recovery with ``force_new_cluster`` after most managers are permanently lost."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def are_ready(cluster: Cluster, node_ids: list[str]) -> bool:
     return all(node.state is NodeState.READY for node in nodes)
 
 
-async def test_a_quorum_lost_for_good(tmp_path: Path) -> None:
+async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: Path) -> None:
     """Management is refused with numbers while tasks run on; then one manager begins anew."""
     async with LocalSwarm(3, 2, images=IMAGES, state_dir=tmp_path, heartbeat_period=5.0) as swarm:
         leader = await swarm.leader()
@@ -89,7 +89,7 @@ async def test_a_quorum_lost_for_good(tmp_path: Path) -> None:
         assert not await joined.check()
 
 
-async def test_an_old_position_is_refused(tmp_path: Path) -> None:
+async def test_event_position_from_before_force_new_cluster_is_rejected(tmp_path: Path) -> None:
     """Versions go on from where the disk ends; a position knows which cluster it is of."""
     network = MemoryNetwork()
     async with one_node(state_dir=tmp_path) as cluster:
@@ -118,7 +118,7 @@ async def test_an_old_position_is_refused(tmp_path: Path) -> None:
         assert event.name == "new" and event.position.epoch != 0
 
 
-async def test_in_memory_and_in_threads_of_their_own(tmp_path: Path) -> None:
+async def test_force_new_cluster_works_in_memory_with_threaded_nodes(tmp_path: Path) -> None:
     """The same without a disk, and with nodes in other loops than their caller's."""
     async with LocalSwarm(3, 0, own_thread=True) as swarm:
         await swarm.managers[0].services.create("web", image="none", replicas=0)
@@ -134,7 +134,7 @@ async def test_in_memory_and_in_threads_of_their_own(tmp_path: Path) -> None:
     assert verify(tmp_path / "backup").locked
 
 
-async def test_forcing_needs_a_manager(tmp_path: Path) -> None:
+async def test_force_new_cluster_requires_a_manager(tmp_path: Path) -> None:
     async with LocalSwarm(1, 1, images=IMAGES, state_dir=tmp_path) as swarm:
         await swarm.stop("node-2")
         with pytest.raises(FailedPrecondition, match="This node is not a swarm manager"):

@@ -1,4 +1,4 @@
-"""A node inside somebody else's process: its working directory, forks and inherited settings."""
+"""A node embedded in an application's process: working directory, forks, inherited settings."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, Path]
     return home, other
 
 
-async def test_a_relative_state_directory_stays_where_it_was_given(places) -> None:
+async def test_relative_state_directory_is_unaffected_by_chdir(places) -> None:
     home, other = places
     opening = Cluster.init(state_dir="state", executor=executor())
     os.chdir(other)
@@ -64,7 +64,7 @@ async def test_leaving_deletes_only_the_own_state(places, change) -> None:
     assert not list(home.glob("state/raft/*"))
 
 
-def test_a_log_that_is_used_alone_stays_where_it_was_given(places) -> None:
+def test_relative_raft_log_path_is_unaffected_by_chdir(places) -> None:
     home, other = places
     log = FileStorage(Path("raft"), Identity("group", "member"), None, DiskThread())
     log.load()
@@ -189,7 +189,7 @@ def test_a_manager_continues_when_descriptors_are_free_again(tmp_path: Path) -> 
     run(NO_DESCRIPTORS, tmp_path)
 
 
-async def test_a_socket_is_looked_for_where_it_was_given(places) -> None:
+async def test_relative_socket_path_is_unaffected_by_chdir(places) -> None:
     home, other = places
     for url in ("./control.sock", "unix://control.sock", Path("control.sock")):
         os.chdir(home)

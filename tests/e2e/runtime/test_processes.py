@@ -158,7 +158,7 @@ async def test_all_processes_die_at_once_and_start_again(tmp_path: Path) -> None
         await until(partial(runs_within, again[2], "web", everyone), 2 * WAIT_S)
 
 
-async def test_a_worker_process_that_dies_is_seen(tmp_path: Path) -> None:
+async def test_death_of_a_worker_process_is_detected(tmp_path: Path) -> None:
     async with founded(tmp_path) as founder:
         await founder.update(heartbeat_period=1.0)
         token = await founder.join_token("worker")
@@ -307,7 +307,7 @@ async def test_without_a_certificate_only_joining_is_heard(tmp_path: Path) -> No
         await still_serves(cluster, "after-strangers")
 
 
-async def test_a_worker_may_not_do_what_managers_do(tmp_path: Path) -> None:
+async def test_worker_certificate_cannot_send_manager_requests(tmp_path: Path) -> None:
     async with founded(tmp_path) as cluster:
         swarm_id = cluster._member.node.machine.identity.swarm_id
         proof = own_certificate(cluster, Identity("w" * 25, Role.WORKER, swarm_id))

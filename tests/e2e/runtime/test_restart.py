@@ -33,7 +33,9 @@ async def test_the_listen_address_is_restored(tmp_path: Path, way) -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1"])
-async def test_addresses_that_differ_from_each_other_are_restored(tmp_path: Path, host) -> None:
+async def test_distinct_listen_advertise_and_data_path_addresses_are_restored(
+    tmp_path: Path, host
+) -> None:
     (port,) = free_ports(1)
     given = {"advertise_addr": "127.0.0.9:9", "data_path_addr": "127.0.0.13"}
     async with Cluster.init(state_dir=tmp_path, listen_addr=f"{host}:{port}", **given):
@@ -57,7 +59,7 @@ async def test_a_directory_without_saved_addresses_listens_where_it_advertised(
         await check_joinable(manager, addr)
 
 
-async def test_a_network_that_is_given_wins(tmp_path: Path) -> None:
+async def test_explicit_network_overrides_saved_addresses(tmp_path: Path) -> None:
     async with Cluster.init(state_dir=tmp_path, listen_addr="127.0.0.2:0") as manager:
         addr = manager.addr
     network = MemoryNetwork()

@@ -57,7 +57,7 @@ async def test_a_worker_joins_and_runs_tasks() -> None:
             assert len(lines) == 4
 
 
-async def test_three_managers_and_a_follower_asked() -> None:
+async def test_follower_serves_requests_in_a_three_manager_swarm() -> None:
     async with AsyncExitStack() as stack:
         founder = await stack.enter_async_context(founded())
         token = await founder.join_token("manager")
@@ -68,7 +68,7 @@ async def test_three_managers_and_a_follower_asked() -> None:
         assert isinstance(await web.wait_converged(timeout=WAIT_S), Converged)
 
 
-async def test_in_loops_of_their_own() -> None:
+async def test_nodes_work_in_separate_event_loops() -> None:
     async with founded(own_thread=True) as founder:
         token = await founder.join_token("manager")
         async with joined(founder, token, "second", own_thread=True) as second:
@@ -129,7 +129,7 @@ async def test_a_node_starts_again_with_its_certificate(tmp_path: Path) -> None:
             await worker.wait_ready(timeout=WAIT_S)
 
 
-async def test_addresses_are_checked_at_once() -> None:
+async def test_invalid_addresses_are_rejected_immediately() -> None:
     with pytest.raises(InvalidArgument, match="listen address must be an IP address"):
         Cluster.init(network=TlsNetwork(), listen_addr="no-such-interface")
     with pytest.raises(InvalidArgument, match="could not parse listen address"):
@@ -140,7 +140,7 @@ async def test_addresses_are_checked_at_once() -> None:
         Cluster.init(listen_addr="127.0.0.1", network=MemoryNetwork())
 
 
-async def test_who_says_where_to_listen_means_this_network() -> None:
+async def test_listen_addr_implies_a_tls_network() -> None:
     async with Cluster.init(listen_addr=FOUNDER, executor=executor()) as founder:
         token = await founder.join_token("worker")
         async with Cluster.join(
@@ -149,14 +149,14 @@ async def test_who_says_where_to_listen_means_this_network() -> None:
             assert len(await founder.nodes.list()) == 2
 
 
-async def test_an_address_in_use_is_said_so() -> None:
+async def test_address_in_use_raises_already_exists() -> None:
     async with founded() as founder:
         with pytest.raises(AlreadyExists, match="address already in use"):
             async with founded(listen_addr=founder.addr):
                 pass
 
 
-async def test_nobody_there() -> None:
+async def test_joining_an_unreachable_address_raises_unavailable() -> None:
     with pytest.raises(Unavailable), trio.fail_after(WAIT_S * 2):
         from pyswarm.runtime.tls import joining
 

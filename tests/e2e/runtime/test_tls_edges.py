@@ -1,4 +1,4 @@
-"""Members of a swarm over TLS where something is odd, and peers that mean no good."""
+"""A swarm over TLS with leader changes, replayed requests, removed managers and idle peers."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
 # -- joining
 
 
-async def test_joining_while_the_leader_changes() -> None:
+async def test_joins_during_a_leader_change_create_one_node_each() -> None:
     """Whoever asks in the gap is a member in the end, and there is one node for each."""
     async with managers(None, None, None) as (leader, second, third):
         token = await leader.join_token("worker")
@@ -90,7 +90,7 @@ async def test_joining_while_the_leader_changes() -> None:
         assert len(await second.nodes.list()) == 6
 
 
-async def test_a_locked_manager_lets_nobody_in(
+async def test_locked_manager_accepts_no_joins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with founded(state_dir=tmp_path, autolock=True) as founder:
@@ -177,7 +177,7 @@ async def test_requests_for_certificates_that_are_replayed() -> None:
 # -- leaving
 
 
-async def test_the_warning_of_a_manager_that_leaves_has_numbers() -> None:
+async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
     async with managers(None, None) as (leader, second):
         with pytest.raises(ManagerLeaves, match="leaves 1 managers out of 2"):
             await second.leave()
@@ -215,7 +215,7 @@ async def test_a_removed_managers_directory_brings_nobody_back(tmp_path: Path) -
         await second.configs.create("still-served", b"x")
 
 
-async def test_a_cluster_is_begun_anew_by_force_over_tls(tmp_path: Path) -> None:
+async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
     """The tokens are the same, workers join and the lost managers are none any more."""
     async with managers(tmp_path / "1", tmp_path / "2") as (first, second):
         token = await first.join_token("worker")

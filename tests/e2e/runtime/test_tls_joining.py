@@ -1,4 +1,4 @@
-"""Joining and renewing over TLS where something is odd: each ends in a member or a typed error."""
+"""Edge cases of joining and renewal over TLS: each ends in membership or a typed error."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def serial(cluster: Cluster) -> int:
     return door(cluster).credentials.certificate.serial
 
 
-async def test_through_a_follower() -> None:
+async def test_node_joins_through_a_follower() -> None:
     async with founded() as founder:
         manager = await founder.join_token("manager")
         worker = await founder.join_token("worker")
@@ -158,7 +158,7 @@ async def test_the_token_alone_decides_the_role() -> None:
         assert door(founder).identity.role is Role.MANAGER
 
 
-async def test_behind_an_address_of_another_name() -> None:
+async def test_advertise_address_may_differ_from_the_listen_address() -> None:
     """What is advertised is not where the node listens: as with a NAT or a host's name."""
     async with Cluster.init(
         network=TlsNetwork(),
@@ -177,7 +177,7 @@ async def test_behind_an_address_of_another_name() -> None:
             assert len({task.node_id for task in await web.running()}) == 2
 
 
-async def test_certificates_are_renewed_in_time_and_the_lines_stay(
+async def test_certificates_are_renewed_without_dropping_sessions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(renewal, "renewal_time", lambda *_: time.time() + 0.5)
@@ -193,7 +193,7 @@ async def test_certificates_are_renewed_in_time_and_the_lines_stay(
             assert door(worker).identity.role is Role.WORKER
 
 
-async def test_a_renewal_that_fails_is_said_and_tried_again(
+async def test_failed_renewal_is_logged_and_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its manager is away for a while: the node goes on with what it has."""
@@ -232,7 +232,7 @@ async def test_the_key_is_kept_and_never_in_clear_while_locked(tmp_path: Path) -
         assert door(founder).credentials == credentials
 
 
-async def test_what_is_lost_is_said() -> None:
+async def test_missing_or_unreadable_certificate_is_reported() -> None:
     directory = MemoryDirectory()
     async with Cluster.init(
         state_dir=directory, network=MemoryNetwork(), executor=executor()

@@ -45,7 +45,7 @@ async def node_tasks(cluster: Cluster) -> int:
 
 
 @in_asyncio
-async def test_timeouts_and_task_groups(_) -> None:
+async def test_asyncio_timeouts_and_task_groups_work(_) -> None:
     async with a_cluster() as cluster:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
@@ -64,7 +64,7 @@ async def test_timeouts_and_task_groups(_) -> None:
 
 
 @in_asyncio
-async def test_a_group_of_the_application_leaves_the_block_unchanged(_) -> None:
+async def test_application_exception_group_propagates_unchanged(_) -> None:
     group = ExceptionGroup("mine", [KeyError()])
     with pytest.raises(ExceptionGroup) as caught:
         async with a_cluster():
@@ -139,7 +139,7 @@ async def test_a_stream_outlives_a_cancelled_task_only_within_a_block(_) -> None
 
 
 @in_asyncio
-async def test_viewers_that_come_and_go_leave_nothing(_) -> None:
+async def test_abandoned_streams_leak_no_tasks_or_threads(_) -> None:
     async with a_cluster() as cluster:
         web = await cluster.services.create("web", image="greeter")
         await web.wait_converged()
@@ -170,7 +170,7 @@ async def test_viewers_that_come_and_go_leave_nothing(_) -> None:
 
 
 @in_asyncio
-async def test_callbacks_are_coroutines_of_the_application(_) -> None:
+async def test_callbacks_run_on_the_application_loop(_) -> None:
     loop, secrets, stopped = asyncio.get_running_loop(), asyncio.Queue(), asyncio.Event()
 
     async def worker(task) -> None:
@@ -219,7 +219,7 @@ async def test_context_variables_reach_the_node(_) -> None:
 
 
 @in_asyncio
-async def test_a_local_swarm(_) -> None:
+async def test_local_swarm_works_under_asyncio(_) -> None:
     async with LocalSwarm(managers=1, workers=1, images={"greeter": greeter}) as swarm:
         leader = await swarm.leader()
         web = await leader.services.create("web", image="greeter", replicas=2)
@@ -243,7 +243,7 @@ class Counter:
 
 
 @in_asyncio
-async def test_raft_nodes(path) -> None:
+async def test_raft_nodes_work_under_asyncio(path) -> None:
     hub, founders = {}, {1: "a", 2: "b"}
     disks = {id: FileDirectory.open(path / name) for id, name in founders.items()}
     one, two = (

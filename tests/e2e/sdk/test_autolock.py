@@ -1,4 +1,4 @@
-"""Autolock on a running swarm: on, off, shown, rotated; and what the disks hold meanwhile."""
+"""Enabling, disabling and rotating autolock on a running swarm, and its effect on disk."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def contents(path: Path) -> dict[str, bytes]:
     return {str(p): p.read_bytes() for p in sorted(path.rglob("*")) if p.is_file()}
 
 
-async def test_locked_from_the_start(tmp_path: Path) -> None:
+async def test_swarm_created_with_autolock_needs_its_key_to_restart(tmp_path: Path) -> None:
     async with one_node(state_dir=tmp_path, autolock=True) as cluster:
         key = await cluster.unlock_key()
         assert key.startswith("SWMKEY-1-") and len(key) == 52
@@ -91,7 +91,7 @@ async def test_on_rotate_off(tmp_path: Path) -> None:
     await refused(tmp_path, StorageLocked)
 
 
-async def test_every_manager_and_no_worker(tmp_path: Path) -> None:
+async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> None:
     """The running managers' disks follow; one that was down opens with the key of its last run."""
 
     def locked(name: str) -> bool:
@@ -139,7 +139,7 @@ async def test_leaving_leaves_no_lock_behind(tmp_path: Path) -> None:
             pass
 
 
-async def test_a_new_data_key_is_seen_to_the_end_by_the_next_life(tmp_path: Path) -> None:
+async def test_interrupted_data_key_rotation_completes_after_a_restart(tmp_path: Path) -> None:
     """A node that died right after it drew one: what the old key seals goes at the next start."""
     async with one_node(state_dir=tmp_path, autolock=True) as cluster:
         await cluster.services.create("web", image="sleeper", replicas=0)

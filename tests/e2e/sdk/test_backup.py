@@ -107,7 +107,7 @@ async def test_a_hot_backup_and_the_swarm_made_of_it(tmp_path: Path, autolock: b
         assert not await again.check()
 
 
-async def test_without_a_leader_only_what_is_known_here(tmp_path: Path) -> None:
+async def test_backup_without_a_leader_contains_only_local_state(tmp_path: Path) -> None:
     async with LocalSwarm(3, 0, images=IMAGES) as swarm:
         last = swarm.managers[-1]
         await last.services.create("web", image="sleeper", replicas=0)
@@ -126,7 +126,9 @@ async def test_without_a_leader_only_what_is_known_here(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-async def test_without_a_quorum_the_key_is_the_disk_s(tmp_path: Path, snapshot: bool) -> None:
+async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
+    tmp_path: Path, snapshot: bool
+) -> None:
     """Started without a quorum, a manager knows an older state of its swarm than its log holds,
     maybe not even the swarm; what opens its disk opens its backup."""
     network = MemoryNetwork()
@@ -158,7 +160,7 @@ async def test_without_a_quorum_the_key_is_the_disk_s(tmp_path: Path, snapshot: 
         assert await cluster.unlock_key() == key
 
 
-async def test_a_cold_backup(tmp_path: Path) -> None:
+async def test_cold_backup_of_a_stopped_manager_can_be_restored(tmp_path: Path) -> None:
     state, target = tmp_path / "state", tmp_path / "backup"
     async with one_node(state_dir=state, autolock=True) as cluster:
         await cluster.services.create("web", image="sleeper")
@@ -181,7 +183,7 @@ async def test_a_cold_backup(tmp_path: Path) -> None:
         await restore(target, tmp_path / "restored", unlock_key=UnlockKey.parse(key))
 
 
-async def test_a_backup_is_not_opened_and_is_checked(tmp_path: Path) -> None:
+async def test_backup_cannot_be_opened_directly_and_is_validated(tmp_path: Path) -> None:
     async with one_node(state_dir=tmp_path / "state") as cluster:
         await cluster.services.create("web", image="sleeper")
         await cluster.backup(tmp_path / "backup")
@@ -224,7 +226,7 @@ async def test_a_backup_is_not_opened_and_is_checked(tmp_path: Path) -> None:
         await restore(tmp_path, tmp_path / "restored")
 
 
-async def test_what_lies_beside_a_backup_is_left_alone(tmp_path: Path) -> None:
+async def test_backup_leaves_neighbouring_files_untouched(tmp_path: Path) -> None:
     """Nor do several that are made at once of one name get into each other's way."""
     (tmp_path / "backup.part").mkdir()
     left = tmp_path / "backup.abcdefgh.part"
@@ -254,7 +256,7 @@ async def test_what_lies_beside_a_backup_is_left_alone(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {"backup", "backup.part", "link"}
 
 
-async def test_what_can_be_no_path(tmp_path: Path) -> None:
+async def test_invalid_backup_paths_are_rejected(tmp_path: Path) -> None:
     """Refused before anything begins, by a typed error."""
     for wrong in (f"{tmp_path}/a\0b", "", b"bytes", 7):
         with pytest.raises(InvalidArgument, match="path"):
@@ -278,7 +280,7 @@ async def test_what_can_be_no_path(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-async def test_a_backup_that_finds_no_room_leaves_nothing(
+async def test_backup_to_a_full_disk_leaves_no_partial_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with one_node() as cluster:
@@ -316,7 +318,7 @@ async def test_a_copied_directory_is_restored_too(tmp_path: Path) -> None:
         assert [one.name for one in await cluster.services.list()] == ["web"]
 
 
-async def test_turns_go_on_while_a_backup_is_taken(
+async def test_commands_are_served_during_a_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Commands are answered between the slices; the backup is of the moment it was asked for."""

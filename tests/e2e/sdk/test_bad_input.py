@@ -1,4 +1,4 @@
-"""What a user gets wrong has a typed error, and nothing half done."""
+"""Invalid input raises a typed error and leaves nothing half done."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ async def converged(cluster: Cluster, timeout: float) -> None:
     await web.wait_converged(timeout=timeout)
 
 
-async def test_refusals_leave_nothing() -> None:
+async def test_rejected_requests_leave_the_store_unchanged() -> None:
     """Each mistake: its class, its sentence, and the store as it was but for the record."""
     async with one_node() as cluster:
         await cluster.services.create("web", image="sleeper", replicas=0)
@@ -177,7 +177,7 @@ async def contents(cluster: Cluster) -> dict[str, list[tuple[str, int]]]:
     return found
 
 
-async def test_ambiguous_prefixes() -> None:
+async def test_ambiguous_id_prefix_is_rejected() -> None:
     """A prefix of ids that fits several is refused; one that fits one is enough."""
     async with one_node() as cluster:
         made = [await make(cluster, f"web{number}", replicas=0) for number in range(40)]
@@ -205,7 +205,7 @@ async def test_a_stale_update_is_refused() -> None:
         assert mine.value.spec == wanted
 
 
-async def test_what_cannot_change() -> None:
+async def test_service_name_and_mode_cannot_change() -> None:
     """A service keeps its name and its mode; two ways of saying are one too many."""
     async with one_node() as cluster:
         service = await make(cluster, "web", replicas=0)
@@ -227,7 +227,7 @@ async def test_what_cannot_change() -> None:
             await everywhere.scale(3)
 
 
-async def test_things_in_use() -> None:
+async def test_resources_in_use_cannot_be_removed() -> None:
     """A secret, config or network stays while a service refers to it."""
     async with one_node() as cluster:
         secret = await cluster.secrets.create("password", "hunter2")
@@ -259,13 +259,13 @@ async def test_things_in_use() -> None:
         ({"labels": {"a": 1}}, "strings"),
     ],
 )
-def test_init_checks_at_once(options: dict[str, Any], sentence: str) -> None:
+def test_init_validates_arguments_immediately(options: dict[str, Any], sentence: str) -> None:
     """Before anything runs, and without being entered."""
     with pytest.raises(InvalidArgument, match=sentence):
         Cluster.init(**options)
 
 
-def test_join_checks_at_once() -> None:
+def test_join_validates_arguments_immediately() -> None:
     with pytest.raises(InvalidArgument, match="needs the network"):
         Cluster.join("node-1", "SWMTKN-1-a-b")
     with pytest.raises(SwarmError, match="join token"):
@@ -274,7 +274,7 @@ def test_join_checks_at_once() -> None:
         Cluster.join([], "SWMTKN-1-a-b", network=MemoryNetwork())
 
 
-async def test_a_wrong_token_lets_nobody_in() -> None:
+async def test_wrong_join_token_is_rejected() -> None:
     """Neither a made-up one nor one that was rotated away; the swarm does not change."""
     network = MemoryNetwork()
     async with one_node(network=network) as cluster:
@@ -291,7 +291,7 @@ async def test_a_wrong_token_lets_nobody_in() -> None:
         assert len(network.addrs) == 1
 
 
-async def test_an_address_that_is_taken() -> None:
+async def test_address_in_use_raises_already_exists() -> None:
     network = MemoryNetwork()
     async with one_node(network=network) as cluster:
         with pytest.raises(AlreadyExists, match="in use in this network"):
@@ -299,7 +299,7 @@ async def test_an_address_that_is_taken() -> None:
                 pytest.fail("it started")
 
 
-async def test_a_missing_image_is_a_visible_state() -> None:
+async def test_missing_image_is_reported_as_a_failed_outcome() -> None:
     """The task is rejected with the reason; the service says what it waits for."""
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="nowhere", restart_condition="none")
@@ -310,7 +310,7 @@ async def test_a_missing_image_is_a_visible_state() -> None:
         assert str(task.state) == "rejected"
 
 
-async def test_a_removed_service_is_gone_for_its_handle() -> None:
+async def test_handle_of_a_removed_service_raises_not_found() -> None:
     async with one_node() as cluster:
         service = await make(cluster, "web")
         await service.remove()
@@ -321,7 +321,7 @@ async def test_a_removed_service_is_gone_for_its_handle() -> None:
             await service.scale(2)
 
 
-async def test_a_stopped_node_answers_nobody() -> None:
+async def test_calls_on_a_stopped_node_raise_unavailable() -> None:
     """A cluster used after its block: typed, at once."""
     async with one_node() as cluster:
         pass
@@ -331,7 +331,7 @@ async def test_a_stopped_node_answers_nobody() -> None:
         await cluster._member.request(RemoveNode("x"))
 
 
-async def test_a_node_that_is_far_behind_takes_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_overloaded_node_rejects_further_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     """Calls are refused and messages of peers lost, before memory suffers."""
     async with LocalSwarm(managers=1, workers=1) as swarm:
         node = swarm["node-1"]._member.node

@@ -16,7 +16,7 @@ async def survivors(web, **change) -> int:
     return len(old & {task.id for task in await web.running()})
 
 
-async def test_most_functions_survive() -> None:
+async def test_crashing_update_leaves_most_function_replicas_running() -> None:
     async def crashes(task) -> int:
         await trio.sleep(1)
         return 1
@@ -26,7 +26,7 @@ async def test_most_functions_survive() -> None:
         assert await survivors(web, image="bad") == 5
 
 
-async def test_most_processes_survive() -> None:
+async def test_crashing_update_leaves_most_process_replicas_running() -> None:
     async with Cluster.init() as cluster:
         web = await cluster.services.create("web", command=["sleep", "600"], replicas=6)
         assert await survivors(web, command=["sh", "-c", "sleep 0.3; exit 1"]) == 5

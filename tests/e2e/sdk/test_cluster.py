@@ -1,4 +1,4 @@
-"""One node: every noun and verb of the front door, on a running swarm."""
+"""Every collection and method of ``Cluster``, on a running single-node swarm."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def converged(service: Any) -> Converged:
 # -- services
 
 
-async def test_the_life_of_a_service() -> None:
+async def test_service_is_created_scaled_updated_rolled_back_and_removed() -> None:
     """Created, found, scaled, updated, rolled back, applied, removed."""
     async with one_node() as cluster:
         web = await cluster.services.create(spec("web", replicas=3))
@@ -124,7 +124,7 @@ async def test_an_update_that_fails_is_paused_or_rolled_back() -> None:
         assert web.value.spec.task.container.image == "sleeper"
 
 
-async def test_blocked_says_why_and_goes_on() -> None:
+async def test_blocked_service_reports_why_and_runs_once_a_node_fits() -> None:
     """No node fits: the outcome has Swarm's sentence and the rejections; a label lets it run."""
     async with one_node() as cluster:
         db = await cluster.services.create(
@@ -152,7 +152,7 @@ async def test_blocked_says_why_and_goes_on() -> None:
         assert placed[0].ranking[0].chosen
 
 
-async def test_a_task_without_an_address_says_what_is_full() -> None:
+async def test_task_without_an_address_names_the_exhausted_subnet() -> None:
     async with one_node() as cluster:
         await cluster.networks.create("few", subnet="10.9.0.0/24", ip_range="10.9.0.8/30")
         web = await cluster.services.create("web", image="sleeper", replicas=8, networks=["few"])
@@ -169,7 +169,7 @@ async def test_a_task_without_an_address_says_what_is_full() -> None:
         assert "10.9.0.8/30" in (await other.explain())[0].reason
 
 
-async def test_a_service_that_never_stays_up_is_late() -> None:
+async def test_waiting_for_a_crash_looping_service_times_out() -> None:
     """It restarts for ever, so only time ends the wait; the error says what is missing."""
     async with one_node() as cluster:
         bad = await cluster.services.create("bad", image="nowhere", restart_delay=0.05)
@@ -237,7 +237,7 @@ async def test_secrets_and_configs_become_files() -> None:
         assert not hasattr(secret, "data")
 
 
-async def test_networks_come_out_of_the_pools() -> None:
+async def test_subnets_are_allocated_from_the_address_pools() -> None:
     """As the guide counts them; a subnet of one's own is taken as it is."""
     pools = ("10.20.0.0/16", "10.30.0.0/16")
     async with one_node(default_addr_pools=pools, subnet_size=26) as cluster:
@@ -301,7 +301,7 @@ async def test_events_resume_and_hide_secrets() -> None:
             pytest.fail("no event")
 
 
-async def test_status_check_and_settings() -> None:
+async def test_status_check_and_swarm_settings_reflect_the_swarm() -> None:
     async with one_node(labels={"zone": "a"}) as cluster:
         await cluster.services.create("web", image="sleeper", replicas=2)
         status = await cluster.status()
@@ -357,7 +357,7 @@ async def test_what_if_changes_nothing() -> None:
         assert cluster.node.availability is Availability.ACTIVE
 
 
-async def test_a_reader_that_asks_for_lost_history_is_told() -> None:
+async def test_reading_compacted_history_raises_compacted() -> None:
     async with one_node() as cluster:
         cluster._member.node.store._history.changes_max = 10
         for number in range(12):
@@ -392,7 +392,7 @@ async def test_a_node_starts_again_from_its_state(kind: str, tmp_path: Path) -> 
             assert not path.is_file() or b"hunter2" not in path.read_bytes()
 
 
-async def test_open_or_init(tmp_path: Path) -> None:
+async def test_open_or_init_creates_a_swarm_once_and_then_reopens_it(tmp_path: Path) -> None:
     """The first time it founds, then it opens."""
     ids = []
     for _ in range(2):
@@ -419,7 +419,7 @@ async def test_the_last_manager_leaves_by_force(tmp_path: Path) -> None:
         assert (await cluster.swarm()).id != swarm_id
 
 
-async def test_own_thread() -> None:
+async def test_node_runs_in_its_own_thread() -> None:
     """The node lives in a loop of its own; everything works across, cancelling included."""
     async with one_node(own_thread=True, executor=CallableExecutor()) as cluster:
         assert "pyswarm node" in [thread.name for thread in threading.enumerate()]
@@ -437,7 +437,7 @@ async def test_own_thread() -> None:
         assert (await cluster.nodes.get("self")).availability is Availability.DRAIN
 
 
-async def test_an_error_in_the_block_comes_out_as_itself() -> None:
+async def test_error_in_the_block_propagates_unwrapped() -> None:
     """No group around it, with a thread or without; and the node has stopped."""
     for own_thread in (False, True):
         network = MemoryNetwork()
@@ -447,7 +447,7 @@ async def test_an_error_in_the_block_comes_out_as_itself() -> None:
         assert network.addrs == ()
 
 
-async def test_cancelling_ends_everything_within_its_grace(tmp_path: Path) -> None:
+async def test_cancellation_stops_all_tasks_within_the_grace_period(tmp_path: Path) -> None:
     """The scope around a cluster is cancelled: its processes end, the asked ones gently."""
     marks = tmp_path / "marks"
     program = (
@@ -470,7 +470,7 @@ async def test_cancelling_ends_everything_within_its_grace(tmp_path: Path) -> No
     assert not Path(f"/proc/{task.pid}").exists()
 
 
-async def test_a_late_loop_is_warned_of(caplog: pytest.LogCaptureFixture) -> None:
+async def test_blocked_event_loop_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     """Whoever blocks the loop for longer than half an election timeout reads why that is bad."""
     import time
 

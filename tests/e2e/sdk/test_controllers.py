@@ -81,7 +81,7 @@ async def names(collection) -> list[str]:
 
 
 @with_cluster
-async def test_calls_follow_changes_but_not_the_status(cluster, databases) -> None:
+async def test_reconcile_runs_on_spec_changes_but_not_on_status_changes(cluster, databases) -> None:
     calls = []
 
     async def reconcile(db, cluster):
@@ -98,7 +98,7 @@ async def test_calls_follow_changes_but_not_the_status(cluster, databases) -> No
 
 
 @with_cluster
-async def test_calls_are_bounded_and_one_for_each_object(cluster, databases) -> None:
+async def test_reconcile_concurrency_is_bounded_and_serial_per_object(cluster, databases) -> None:
     running, peaks, seen = Counter(), [], []
 
     async def reconcile(db, cluster):
@@ -148,7 +148,7 @@ async def test_a_failing_object_backs_off_until_it_changes(cluster, databases) -
 
 
 @with_cluster
-async def test_requeue_and_bad_results(cluster, databases) -> None:
+async def test_requeue_repeats_the_call_and_invalid_results_are_errors(cluster, databases) -> None:
     async def reconcile(db, cluster):
         polls = db.status.get("polls", 0) + 1
         polled = Requeue("2s", {"polls": polls}) if polls < 3 else None
@@ -169,7 +169,7 @@ async def test_requeue_and_bad_results(cluster, databases) -> None:
 
 
 @with_cluster
-async def test_what_a_controller_creates_is_followed_and_removed(cluster, databases) -> None:
+async def test_owned_resources_are_watched_and_garbage_collected(cluster, databases) -> None:
     async def reconcile(db, cluster):
         if not await cluster.secrets.list():
             async with cluster.transaction() as tx:
@@ -549,7 +549,7 @@ def test_a_new_object_waits_for_the_thread_of_its_predecessor() -> None:
 
 
 @with_cluster
-async def test_a_new_object_inherits_what_its_predecessor_left(cluster, databases) -> None:
+async def test_recreated_object_adopts_the_resources_of_its_predecessor(cluster, databases) -> None:
     async def reconcile(db, cluster):
         if not await cluster.secrets.list():
             await cluster.secrets.create("password", b"secret")

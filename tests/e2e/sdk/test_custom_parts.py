@@ -191,7 +191,7 @@ def test_the_codec_keeps_the_sender_and_refuses_other_data():
             decode_message(data[:end])
 
 
-async def test_the_checks_find_broken_parts():
+async def test_conformance_checks_detect_broken_parts():
     class KeepsDeleted(DictStorage):
         def write(self, changes):
             super().write({key: one for key, one in changes.items() if one is not None})

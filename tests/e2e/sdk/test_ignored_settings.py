@@ -19,7 +19,7 @@ from swarms import one_node
         ({"limit_memory": "64m"}, "memory_bytes is not enforced by this node's CallableExecutor"),
     ],
 )
-async def test_a_service_warns_about_what_has_no_effect(options, warning: str) -> None:
+async def test_service_warns_about_ignored_settings(options, warning: str) -> None:
     async with one_node() as cluster:
         web = await cluster.services.create("web", image="sleeper")
         assert web.warnings == ()
@@ -29,7 +29,7 @@ async def test_a_service_warns_about_what_has_no_effect(options, warning: str) -
         assert len(web.warnings) == 1 and warning in web.warnings[0]
 
 
-async def test_a_network_warns_about_what_has_no_effect() -> None:
+async def test_network_warns_about_ignored_settings() -> None:
     async with one_node() as cluster:
         assert (await cluster.networks.create("plain")).warnings == ()
         odd = await cluster.networks.create("odd", ipv6=True, ipam=IPAMOptions(options={"a": "b"}))

@@ -70,7 +70,7 @@ async def test_a_short_job_takes_three_commits(monkeypatch) -> None:
     assert after.version - before.version - 1 == 3
 
 
-def test_what_a_job_used_can_be_removed_as_soon_as_it_returns(cluster) -> None:
+def test_resources_of_a_job_can_be_removed_as_soon_as_it_returns(cluster) -> None:
     secret = cluster.secrets.create("token", b"x")
     assert cluster.run(["true"], secrets=["token"]).exit_code == 0
     secret.remove()
@@ -163,7 +163,7 @@ def test_call_reports_the_remote_exception(cluster) -> None:
 
 
 @pytest.mark.long
-def test_call_reports_what_cannot_be_returned(cluster) -> None:
+def test_call_reports_results_that_cannot_be_returned(cluster) -> None:
     assert len(cluster.call(remote.zeros, 8_000_000)) == 8_000_000
     with pytest.raises(RemoteError, match="Mute") as caught:
         cluster.call(remote.fail_oddly)
@@ -192,7 +192,7 @@ def test_call_reports_what_cannot_be_returned(cluster) -> None:
     ],
     ids=range(9),
 )
-def test_call_refuses_what_a_node_could_not_run(cluster, function, args, reason) -> None:
+def test_call_rejects_functions_that_a_node_cannot_run(cluster, function, args, reason) -> None:
     with pytest.raises(InvalidArgument, match=reason):
         cluster.call(function, *args)
 

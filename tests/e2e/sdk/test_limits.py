@@ -55,7 +55,7 @@ def refused(limit):
     return pytest.raises(InvalidArgument, match=f"{limit.quantity}: .* limit of {limit.maximum}")
 
 
-async def test_python_refuses_every_kind_of_object():
+async def test_python_api_enforces_limits_for_every_kind_of_object():
     async with Cluster.init(executor=executor()) as cluster:
         web = await cluster.services.create("web", image="sleeper", replicas=0)
         secret = await cluster.secrets.create("key", b"1")
@@ -103,7 +103,7 @@ async def test_python_refuses_every_kind_of_object():
     ],
     ids=lambda value: str(getattr(value, "quantity", value))[:30],
 )
-async def test_stacks(tmp_path, limit, line):
+async def test_stack_deployment_enforces_limits(tmp_path, limit, line):
     file = tmp_path / "stack.yml"
     file.write_text(f"services:\n  web:\n    image: sleeper\n    {line}\n")
     async with Cluster.init(executor=executor()) as cluster:
@@ -112,7 +112,7 @@ async def test_stacks(tmp_path, limit, line):
         assert not await cluster.services.list()
 
 
-async def test_the_sockets_of_a_daemon(tmp_path):
+async def test_daemon_sockets_enforce_limits(tmp_path):
     config = HostConfig(state_dir=tmp_path, executor=executor, network=MemoryNetwork(), name="a")
     api = f"unix://{tmp_path}/api.sock"
     async with (

@@ -1,4 +1,4 @@
-"""Locks, fenced writes and singletons. ``test_behaviour`` runs them for every kind of caller."""
+"""Locks, fenced writes and singletons. ``test_calling_styles`` covers each kind of caller."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ async def test_bad_arguments_are_refused_at_once(name, ttl) -> None:
             cluster.singleton(name, print, ttl=ttl)
 
 
-async def test_a_paused_holder_knows_it_at_once() -> None:
+async def test_paused_holder_detects_its_lost_lease_immediately() -> None:
     async with one_node() as cluster:
         with pytest.raises(LeaseLost, match="could not be renewed"):
             async with cluster.lock("migrate", ttl=0.5) as lease:

@@ -1,4 +1,4 @@
-"""Logs of services on other nodes: streams, order, and readers who take their time."""
+"""Logs of services on other nodes: streams, order and slow readers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarms import WAIT_S
 MANY = 30_000
 
 
-async def test_streams_tail_and_details() -> None:
+async def test_logs_support_streams_tail_and_details() -> None:
     script = "echo out1; echo err1 >&2; echo out2; sleep 600 & wait"
     async with LocalSwarm(1, 1, executor="process") as swarm:
         cluster = swarm.managers[0]
@@ -45,7 +45,7 @@ async def test_streams_tail_and_details() -> None:
             web.logs(bogus=1)  # type: ignore[call-arg]
 
 
-async def test_a_slow_reader_holds_nobody_up() -> None:
+async def test_slow_log_reader_gets_every_line_with_bounded_buffering() -> None:
     """What it does not take stays in the task's log on its node; only a few batches are ahead."""
     script = f"i=0; while [ $i -lt {MANY} ]; do echo $i; i=$((i+1)); done; sleep 600 & wait"
     async with LocalSwarm(1, 1, executor="process") as swarm:

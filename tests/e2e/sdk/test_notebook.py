@@ -1,4 +1,4 @@
-"""What a notebook shows: tables that tell the main things, and no markup of users."""
+"""Objects render as HTML tables in a notebook, with users' text escaped."""
 
 from __future__ import annotations
 

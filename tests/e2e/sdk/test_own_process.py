@@ -314,7 +314,7 @@ def count(cluster):
     ("first", "way_out"),
     [("", "own_process=True"), ("import trio", "before other imports")],
 )
-def test_what_cannot_work_under_gevent_names_the_way_out(first, way_out):
+def test_unsupported_use_under_gevent_suggests_an_alternative(first, way_out):
     pytest.importorskip("gevent")
     program = f"""{first}
 from gevent import monkey; monkey.patch_all()

@@ -1,4 +1,4 @@
-"""Placement in a swarm that runs: refusals, explanations, and what would happen."""
+"""Placement in a running swarm: rejected constraints, explanations and plans."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_a_malformed_constraint_is_refused_and_shown() -> None:
             await web.update(constraints=["x y==1"])
 
 
-async def test_a_rack_is_lost_only_in_thought() -> None:
+async def test_planning_the_loss_of_a_rack_changes_nothing() -> None:
     async with racks() as cluster:
         spread = ["spread=node.labels.rack"]
         constraints = ["node.role==worker"]
@@ -83,7 +83,7 @@ async def test_a_rack_is_lost_only_in_thought() -> None:
         assert [node.state.name for node in await cluster.nodes.list()] == ["READY"] * 4
 
 
-async def test_why_a_placed_task_is_where_it_is() -> None:
+async def test_explanation_ranks_the_nodes_for_a_placed_task() -> None:
     async with racks() as cluster:
         web = await cluster.services.create(
             "web", image="sleeper", replicas=4, constraints=["node.role==worker"]
@@ -112,7 +112,7 @@ class WorkersOnly:
         return f"{node.name} is a manager"
 
 
-async def test_managers_place_by_a_strategy_and_filters_of_ones_own() -> None:
+async def test_managers_use_a_custom_strategy_and_filters() -> None:
     """Whoever asks (a what-if, an explanation, an outcome) is answered by the same ones."""
     async with LocalSwarm(
         managers=1,

@@ -1,4 +1,4 @@
-"""A rebalance of a swarm that runs: by the API, in thought, and refusals."""
+"""Rebalancing a running swarm: real moves, dry runs and invalid requests."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def counts(cluster: Cluster) -> list[int]:
     return sorted(found.values())
 
 
-async def test_tasks_move_on_request_alone() -> None:
+async def test_tasks_are_rebalanced_only_on_request() -> None:
     async with uneven() as cluster:
         dry = await cluster.rebalance(dry_run=True)
         assert len(dry.moves) == 2 and not dry.made
@@ -52,7 +52,7 @@ async def test_tasks_move_on_request_alone() -> None:
         assert await cluster.check() == []
 
 
-async def test_what_cannot_be_rebalanced() -> None:
+async def test_invalid_rebalance_requests_are_rejected() -> None:
     async with one_node() as cluster:
         await cluster.services.create("all", image="sleeper", mode="global")
         with pytest.raises(InvalidArgument, match="service all is not replicated"):

@@ -16,7 +16,7 @@ async def addresses(cluster: Cluster, name: str) -> tuple[str, ...]:
     return (await cluster.resolve(name)).addresses
 
 
-async def test_services_and_tasks_have_names() -> None:
+async def test_service_and_task_names_resolve() -> None:
     async with one_node() as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create("db", image="sleeper", replicas=2, networks=["back"])
@@ -36,7 +36,7 @@ async def test_services_and_tasks_have_names() -> None:
         assert "8080 is open on every node" in error.value.hint
 
 
-async def test_an_update_leaves_no_former_task_behind_a_name() -> None:
+async def test_names_resolve_to_no_old_task_after_an_update() -> None:
     """Neither while new tasks start first, nor with changed names."""
     async with one_node() as cluster:
         await cluster.networks.create("back")
@@ -71,7 +71,7 @@ async def has_none(cluster: Cluster, name: str) -> bool:
     return not await addresses(cluster, name)
 
 
-async def test_a_manager_that_began_anew_by_force_has_its_names() -> None:
+async def test_names_resolve_after_force_new_cluster() -> None:
     network, state = MemoryNetwork(), MemoryDirectory()
     async with one_node(network=network, state_dir=state) as cluster:
         await cluster.networks.create("back")
@@ -90,7 +90,7 @@ async def test_a_manager_that_began_anew_by_force_has_its_names() -> None:
         assert await cluster.resolve("db") == before
 
 
-def test_scripts_resolve_names_too() -> None:
+def test_blocking_api_resolves_names() -> None:
     with blocking.Cluster.init(executor=executor()) as cluster:
         cluster.networks.create("back")
         service = cluster.services.create("db", image="sleeper", networks=["back"])

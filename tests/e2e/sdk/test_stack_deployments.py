@@ -57,7 +57,7 @@ def wanted(step: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-async def test_deployed_again(name: str) -> None:
+async def test_redeployment_matches_the_docker_cli(name: str) -> None:
     first, second = CASES[name]["steps"]
     async with one_node() as cluster:
         await deploy(cluster, name, first)
@@ -76,7 +76,7 @@ async def test_deployed_again(name: str) -> None:
         assert "shop_old" not in services
 
 
-async def test_the_mode_of_a_service_stays() -> None:
+async def test_redeployment_cannot_change_a_service_mode() -> None:
     """The CLI asks for it, and a real engine refuses as well."""
     name = "again-mode-changed"
     first, second = CASES[name]["steps"]
@@ -87,7 +87,7 @@ async def test_the_mode_of_a_service_stays() -> None:
             await deploy(cluster, name, second)
 
 
-async def test_what_the_swarm_lacks_is_named() -> None:
+async def test_missing_external_resources_are_named_in_the_error() -> None:
     case = CASES["missing-external-network"]
     async with one_node() as cluster:
         with pytest.raises(NotFound) as refused:

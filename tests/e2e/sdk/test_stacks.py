@@ -1,4 +1,4 @@
-"""``cluster.stacks``: a stack as one thing, from this process, another one, and a thread."""
+"""``cluster.stacks``, from this process, another process and blocking code."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def versions(cluster: Cluster) -> dict[str, int]:
     return {one.name: one.version for one in await cluster.services.list()}
 
 
-async def test_what_is_equal_is_left_alone() -> None:
+async def test_redeployment_leaves_unchanged_services_untouched() -> None:
     async with one_node() as cluster:
         shop = await cluster.stacks.deploy("shop", stack(service("web"), service("db")))
         outcome = await shop.wait_converged(timeout=WAIT_S)
@@ -95,7 +95,7 @@ async def test_what_is_equal_is_left_alone() -> None:
         assert after["shop_db"] > before["shop_db"]
 
 
-async def test_a_changed_secret_is_a_new_version_and_the_old_one_stays_to_go_back_to() -> None:
+async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback() -> None:
     async with one_node() as cluster:
 
         async def secrets() -> list[str]:
@@ -216,7 +216,7 @@ async def test_refusals_name_file_and_line_and_change_nothing() -> None:
         assert await cluster.secrets.list() == []
 
 
-async def test_from_another_process(tmp_path: Path) -> None:
+async def test_stacks_are_managed_from_another_process(tmp_path: Path) -> None:
     config = HostConfig(state_dir=tmp_path, executor=executor, network=MemoryNetwork(), name="a")
     path = tmp_path / "control.sock"
     missing = External("network", "edge", Place("edge", "stack.yml", "networks.edge"))
@@ -234,7 +234,7 @@ async def test_from_another_process(tmp_path: Path) -> None:
             assert await cluster.stacks.list() == []
 
 
-def test_blocking() -> None:
+def test_stacks_are_managed_through_the_blocking_api() -> None:
     with blocking.Cluster.init(executor=executor()) as cluster:
         shop = cluster.stacks.deploy("shop", stack(service("web")))
         assert shop.wait_converged(timeout=WAIT_S).is_converged
@@ -244,7 +244,7 @@ def test_blocking() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
-def test_the_example() -> None:
+def test_stack_example_prints_the_expected_output() -> None:
     program = Path(__file__).parents[3] / "examples" / "stack.py"
     done = subprocess.run(
         [sys.executable, str(program)], capture_output=True, text=True, timeout=300, check=False
@@ -266,7 +266,7 @@ async def test_a_secret_that_is_too_large_is_named(tmp_path: Path) -> None:
             await cluster.stacks.deploy("shop", file)
 
 
-async def test_a_time_out_names_some_of_many(tmp_path: Path) -> None:
+async def test_timeout_message_abbreviates_a_long_list_of_services(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     waiting = "{image: sleeper, deploy: {replicas: 1}, depends_on: [last]}"
     names = "".join(f"  web{number}: {waiting}\n" for number in range(8))
@@ -380,7 +380,9 @@ networks: {front: , inner: }
         ),
     ],
 )
-async def test_the_outcome_says_why(service: str, said: list[str], tmp_path: Path) -> None:
+async def test_outcome_explains_why_a_stack_did_not_converge(
+    service: str, said: list[str], tmp_path: Path
+) -> None:
     file = tmp_path / "stack.yml"
     small = "networks: {small: {ipam: {config: [{subnet: 10.9.0.0/29}]}}}"
     file.write_text(f"services:\n  web: {service}\n{small}\n")
@@ -442,7 +444,7 @@ async def test_a_network_that_exists_stays_as_it_is_with_a_warning(tmp_path: Pat
         assert "without attachable False → True" in warning
 
 
-async def test_an_update_that_was_undone_by_itself_is_not_done_again(tmp_path: Path) -> None:
+async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     text = "services:\n  web: {image: %s, deploy: {update_config: {failure_action: rollback}}}\n"
     async with one_node() as cluster:

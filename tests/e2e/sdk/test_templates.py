@@ -19,7 +19,7 @@ def executor(seen: list[TaskContext]) -> CallableExecutor:
     return CallableExecutor({"keep": keep}, own_thread=False)
 
 
-async def test_a_task_sees_what_the_placeholders_stand_for() -> None:
+async def test_placeholders_are_expanded_in_the_running_task() -> None:
     seen: list[TaskContext] = []
     async with one_node(executor=executor(seen)) as cluster:
         await cluster.secrets.create("password", b"hunter2")
@@ -42,7 +42,7 @@ async def test_a_task_sees_what_the_placeholders_stand_for() -> None:
         assert service.value.spec.task.container.hostname == "{{.Service.Name}}-{{.Task.Slot}}"
 
 
-async def test_bad_templates_are_refused_when_they_come() -> None:
+async def test_invalid_templates_are_rejected_on_submission() -> None:
     async with one_node() as cluster:
         with pytest.raises(InvalidArgument) as caught:
             await cluster.services.create(name="web", image="sleeper", hostname="{{.Nope}}")
@@ -57,7 +57,7 @@ async def test_bad_templates_are_refused_when_they_come() -> None:
             await cluster.configs.create("app", "{{", templating="golang")
 
 
-async def test_what_fails_on_the_node_rejects_the_task() -> None:
+async def test_template_that_fails_on_the_node_rejects_the_task() -> None:
     async with one_node() as cluster:
         config = await cluster.configs.create("app", '{{secret "x"}}', templating="golang")
         other = await cluster.configs.create("other", "plain", templating="nosuch")

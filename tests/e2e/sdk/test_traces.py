@@ -1,4 +1,4 @@
-"""A request in the trace of the program that made it."""
+"""A request appears in the trace of the program that made it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from pyswarm import Cluster
 
 
-async def test_a_service_is_followed_until_its_tasks_run() -> None:
+async def test_service_creation_is_traced_until_its_tasks_run() -> None:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)

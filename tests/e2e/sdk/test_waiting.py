@@ -1,4 +1,4 @@
-"""Waiting for services: ``Blocked`` exactly when only a change can help, and never in silence."""
+"""Waiting for services: the outcome is ``Blocked``, with a reason, only if a change is needed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def one_cpu(name: str = "") -> CallableExecutor:
 
 
 @pytest.mark.parametrize("holder", ["removed", "job", "updated"])
-async def test_room_that_is_about_to_be_free_does_not_block(holder: str) -> None:
+async def test_capacity_that_is_about_to_be_freed_does_not_block(holder: str) -> None:
     async with one_node(executor=one_cpu()) as cluster:
         create = cluster.services.create
         if holder == "job":

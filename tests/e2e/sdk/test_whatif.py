@@ -1,4 +1,4 @@
-"""A what-if says where the swarm would settle."""
+"""A what-if plan predicts the state to which the swarm would converge."""
 
 import runpy
 from pathlib import Path

@@ -133,7 +133,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 
 @pytest.mark.parametrize(("harm", "error"), CASES, ids=[harm.__name__ for harm, _ in CASES])
-async def test_refused_and_untouched(
+async def test_unusable_directory_is_rejected_and_left_unchanged(
     stopped: tuple[Path, Path],
     tmp_path: Path,
     harm: Callable[[Path, Path], None],
@@ -152,7 +152,9 @@ async def test_refused_and_untouched(
         assert "\n" not in str(caught.value)
 
 
-async def test_a_torn_end_is_cut_and_said(stopped: tuple[Path, Path], tmp_path: Path) -> None:
+async def test_torn_log_tail_is_truncated_and_reported(
+    stopped: tuple[Path, Path], tmp_path: Path
+) -> None:
     state = tmp_path / "state"
     shutil.copytree(stopped[0], state)
     last = sorted((state / "raft").glob("*.wal"))[-1]
@@ -166,7 +168,7 @@ async def test_a_torn_end_is_cut_and_said(stopped: tuple[Path, Path], tmp_path: 
         assert "events.disk.repaired" not in (await cluster.status()).counters
 
 
-async def test_one_process_at_a_time(tmp_path: Path) -> None:
+async def test_directory_is_locked_against_other_processes(tmp_path: Path) -> None:
     code = (
         "import sys, trio\n"
         "from pyswarm import Cluster\n"
@@ -191,7 +193,7 @@ async def test_one_process_at_a_time(tmp_path: Path) -> None:
         assert [one.name for one in await cluster.services.list()] == ["web"]
 
 
-async def test_a_directory_without_a_node(tmp_path: Path) -> None:
+async def test_open_requires_a_node_and_init_requires_none(tmp_path: Path) -> None:
     with pytest.raises(FailedPrecondition, match="holds no node"):
         async with Cluster.open(tmp_path / "none", network=MemoryNetwork()):
             pass
@@ -203,7 +205,7 @@ async def test_a_directory_without_a_node(tmp_path: Path) -> None:
             pass
 
 
-async def test_what_a_manager_says_of_its_log(tmp_path: Path) -> None:
+async def test_manager_status_reports_raft_log_metrics(tmp_path: Path) -> None:
     images = {"sleeper": IMAGES["sleeper"]}
     async with LocalSwarm(3, 1, images=images, state_dir=tmp_path) as swarm:
         leader = await swarm.leader()

@@ -161,7 +161,7 @@ def test_locks_watches_and_further_nodes_work():
     run(main())
 
 
-def test_the_listeners_of_the_nodes_are_not_refused():
+def test_in_memory_node_listeners_are_allowed():
     async def main():
         async with LocalSwarm(1, 0, images={"idle": lambda task: asyncio.sleep(600)}) as swarm:
             cluster = await swarm.leader()
@@ -279,7 +279,7 @@ async def sleep_under_trio_in_the_background():
         (in_a_task, sleep_under_trio_in_the_background, r"trio\.sleep needs trio"),
     ],
 )
-def test_what_cannot_be_repeated_ends_a_test_under_asyncio(place, mistake, message):
+def test_nondeterministic_operations_fail_the_test_under_asyncio(place, mistake, message):
     with pytest.raises(Unimplemented, match=message):
         run(place(mistake))
 
@@ -295,7 +295,7 @@ def test_what_cannot_be_repeated_ends_a_test_under_asyncio(place, mistake, messa
         (in_a_task, lambda: trio.run_process([sys.executable, "-c", ""]), "a subprocess"),  # noqa: ASYNC105
     ],
 )
-def test_what_cannot_be_repeated_ends_a_test_under_trio(place, mistake, message):
+def test_nondeterministic_operations_fail_the_test_under_trio(place, mistake, message):
     with pytest.raises(Unimplemented, match=message):
         trio.run(place, mistake)
     with socket.socket() as listener:  # the restriction ends with the block

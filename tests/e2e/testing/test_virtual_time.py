@@ -111,7 +111,7 @@ async def test_the_swarm_heals_after_a_crash_and_a_partition():
         assert await swarm.leader() is not second
 
 
-async def test_an_application_runs_once_in_each_life_of_a_manager():
+async def test_application_runs_once_per_manager_start():
     starts, running = Counter(), set()
 
     async def application(cluster):

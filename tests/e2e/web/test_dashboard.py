@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, and who may read it."""
+"""The dashboard in a real browser, and its access control."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def enter(tab, id: str, value: str) -> None:
 
 
 @needs_chromium
-async def test_a_browser_follows_the_swarm() -> None:
+async def test_dashboard_views_follow_the_swarm_in_a_browser() -> None:
     """One session for all views, because a browser takes seconds to start."""
     racks = {f"node-{number}": {"rack": str(number)} for number in (1, 2, 3)}
     images = {"web": web, "worker": worker, "migrate": migrate}
@@ -197,7 +197,7 @@ async def check_lost_quorum(tab, swarm) -> None:
 
 
 @needs_chromium
-async def test_a_task_that_starts_tells_what_its_health_check_says() -> None:
+async def test_dashboard_shows_health_check_output_of_a_starting_task() -> None:
     check = {"test": f"echo '{HOSTILE}'; exit 7", "interval": "50ms", "retries": 100_000}
     async with Cluster.init() as cluster, cluster.web("127.0.0.1:0") as page:
         run = ["sleep", "600"]
@@ -210,7 +210,7 @@ async def test_a_task_that_starts_tells_what_its_health_check_says() -> None:
 
 
 @needs_chromium
-async def test_the_page_connects_again_after_its_node_was_restarted(tmp_path) -> None:
+async def test_dashboard_reconnects_after_its_node_restarts(tmp_path) -> None:
     state_dir, shown = tmp_path / "state", "document.querySelectorAll('.node[data-id]').length == 1"
     trouble = "document.querySelector('#trouble')"
     async with browser("about:blank") as tab:
@@ -223,7 +223,7 @@ async def test_the_page_connects_again_after_its_node_was_restarted(tmp_path) ->
             await tab.until(f"{trouble}.hidden && {shown}")
 
 
-def test_reads_only_what_is_meant_for_it() -> None:
+def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
     """Another site that was pointed at this address, another method, and another path."""
 
     async def main() -> None:
@@ -252,7 +252,7 @@ def test_reads_only_what_is_meant_for_it() -> None:
     trio.run(main)
 
 
-def test_beyond_this_host_the_address_is_secret_and_encrypted() -> None:
+def test_non_loopback_dashboard_requires_tls_and_a_token() -> None:
     async def main() -> None:
         async with Cluster.init() as cluster, cluster.web("0.0.0.0:0") as page:
             assert page.url.startswith("https://")

@@ -44,7 +44,7 @@ DOCKERS_STATES = {
 
 
 @pytest.mark.parametrize("own_thread", [False, True])
-async def test_a_program_collects_them_itself_from_any_thread(own_thread) -> None:
+async def test_metrics_can_be_collected_in_process_from_any_thread(own_thread) -> None:
     async with Cluster.init(own_thread=own_thread) as cluster:
         service = await cluster.services.create("web", image="host", command=("sleep", "1000"))
         await service.wait_converged(timeout=60)
@@ -82,7 +82,7 @@ async def test_the_dashboard_asks_for_metrics_that_exist(tmp_path) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
-async def test_prometheus_reads_them(tmp_path) -> None:
+async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
     (port,) = free_ports(1)
     ready = "swarm_manager_nodes%7Bstate%3D%22ready%22%7D"
 

@@ -169,6 +169,6 @@ def test_a_container_gets_its_networks_back_after_its_node_and_its_engine_restar
     worker.fetch("http://127.0.0.1:8090/", "here")
 
 
-def test_podman_s_containers_run_on_an_overlay_network():
+def test_podman_containers_run_on_an_overlay_network():
     with two_nodes("podman") as nodes:
         run_containers(nodes)

@@ -1,4 +1,4 @@
-"""One socket for a container engine and its swarm mode: the docker CLI, and death at any moment."""
+"""One socket for a container engine and its swarm mode: the docker CLI, and crash recovery."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ SERVE = f"{AT_ONCE} httpd -f -p 80 -h /etc"
 SLEEP = f"{AT_ONCE} sh -c 'echo hello; exec sleep 1000'"
 
 
-def test_the_docker_cli_has_both_on_one_socket(daemon: Daemon) -> None:
+def test_one_socket_serves_container_and_swarm_commands(daemon: Daemon) -> None:
     assert daemon(f"run --rm -i --network none {IMAGE} cat", "through") == "through"
     daemon(f"service create --name web --replicas 2 --network host {SLEEP}")
     one, _ = sorted(daemon.running("web", 2))
@@ -154,7 +154,7 @@ def test_the_docker_cli_has_both_on_one_socket(daemon: Daemon) -> None:
 
 
 @pytest.mark.long
-def test_without_networks_of_its_tasks_published_ports_lead_to_the_engine_s() -> None:
+def test_published_ports_use_the_engine_network_without_overlay_networking() -> None:
     with engine("docker", has_network=True) as one, swarm(one, carries_networks=False) as daemon:
         daemon(f"service create --name all --replicas 2 -p 8080:80 {SERVE}")
         daemon(f"service create --name own -p mode=host,target=80,published=81 {SERVE}")
@@ -176,7 +176,7 @@ def test_a_task_on_a_network_finds_its_own_container_in_its_mounts(daemon: Daemo
     daemon("network rm own")
 
 
-def test_a_killed_engine_costs_nothing_for_good(daemon: Daemon) -> None:
+def test_swarm_recovers_after_the_engine_is_killed(daemon: Daemon) -> None:
     daemon(f"service create --name lasting --replicas 2 {SLEEP}")
     daemon.running("lasting", 2)
     told = daemon.folder / "events"
@@ -205,7 +205,7 @@ def live(one: EngineProcess) -> dict[str, object]:
 
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.long
-def test_an_engine_that_ends_in_order_and_starts_again_costs_no_running_task(name: str) -> None:
+def test_graceful_engine_restart_keeps_tasks_running(name: str) -> None:
     """As in an upgrade. Docker has an option for it."""
     options = ("--live-restore",) if name == "docker" else ()
     with engine(name, options=options) as one, swarm(one) as daemon:

@@ -280,7 +280,7 @@ def play(side):
     return side.flattened()
 
 
-def test_pyswarm_answers_as_dockerd_s_own_swarm_mode_does():
+def test_responses_match_dockerd_swarm_mode():
     with ExitStack() as stack:
         real, behind = (stack.enter_context(engine("docker", has_network=True)) for _ in range(2))
         daemon = Daemon(behind)

@@ -1,4 +1,4 @@
-"""Tasks as containers of real engines: what every executor has to do, and a swarm of them."""
+"""The container executor on real engines: conformance, failures and recovery."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from e2e.container_cuts import NODE, outlive, task as task_on_networks
+from e2e.container_crash_points import NODE, outlive, task as task_on_networks
 from engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm import Healthcheck
 from pyswarm.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
@@ -93,7 +93,9 @@ async def test_an_engine_killed_at_any_moment_leaves_a_task_one_container_or_non
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=check_name)
-async def test_it_does_what_every_executor_has_to(an_engine: EngineProcess, check: Check) -> None:
+async def test_container_executor_passes_the_conformance_tests(
+    an_engine: EngineProcess, check: Check
+) -> None:
     engine_name, name = an_engine.name, check_name(check)
     if reason := ELSEWHERE.get((engine_name, name)):
         pytest.skip(reason)
@@ -214,7 +216,7 @@ async def test_everything_of_the_spec_reaches_the_container(
     assert config["StopSignal"] in ("SIGINT", "2")
 
 
-async def test_a_task_without_memory_left_is_named_so(an_engine: EngineProcess) -> None:
+async def test_out_of_memory_kill_is_reported(an_engine: EngineProcess) -> None:
     script = "a=xxxxxxxx; while :; do a=$a$a; done"
     container = ContainerSpec(IMAGE, command=("sh", "-c", script))
     limits = ResourceRequirements(Limits(memory_bytes=16 << 20), swap_bytes=0)
@@ -226,7 +228,7 @@ async def test_a_task_without_memory_left_is_named_so(an_engine: EngineProcess) 
 
 
 @pytest.mark.skipif(not shutil.which("newuidmap"), reason="needs uidmap")
-async def test_an_ordinary_user_s_engine_gives_what_it_can_and_the_rest_is_named(
+async def test_rootless_engine_warns_about_unsupported_settings(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     script = "stat -c '%u %a' /pw; cat /pw"
@@ -250,7 +252,7 @@ async def test_an_ordinary_user_s_engine_gives_what_it_can_and_the_rest_is_named
     assert "service web: the engine does not apply its ulimits" in caplog.text
 
 
-async def test_an_engine_that_hangs_is_named_and_costs_no_task(
+async def test_hung_engine_is_reported_and_its_tasks_are_kept(
     an_engine: EngineProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "QUIET_S", 0.1)
@@ -331,12 +333,12 @@ async def test_concurrent_calls_after_a_restart_keep_the_address_of_a_task(
     assert an_engine_is_empty(an_engine)
 
 
-def test_a_node_killed_at_any_moment_forgets_no_container_and_makes_none_twice(
+def test_killed_node_neither_leaks_nor_duplicates_containers(
     an_engine: EngineProcess,
 ) -> None:
     if an_engine.name == "podman" and not ALL:
         pytest.skip("takes long: ENGINE_CHECKS=all has it run")
-    program = [sys.executable, "-m", "e2e.container_cuts", an_engine.address]
+    program = [sys.executable, "-m", "e2e.container_crash_points", an_engine.address]
     done = subprocess.run(
         [*program, *(("--thorough",) if ALL else ())],
         cwd=Path(__file__).parents[3],
@@ -364,7 +366,7 @@ async def test_files_are_copied_beside_a_secret_also_after_a_restart_of_the_node
     assert not list(MEMORY_PLACE.glob(f"*/{id}"))
 
 
-async def test_streams_of_a_task_are_taken_up_again_after_its_engine(
+async def test_task_streams_resume_after_an_engine_restart(
     an_engine: EngineProcess,
 ) -> None:
     if an_engine.name == "docker":
@@ -405,7 +407,7 @@ async def keep_telling(streams: Execution) -> None:
         await trio.sleep(0.1)
 
 
-async def test_an_engine_may_want_tls_and_a_certificate(
+async def test_executor_connects_to_an_engine_with_mutual_tls(
     an_engine: EngineProcess, tmp_path: Path
 ) -> None:
     if an_engine.name == "podman":

@@ -1,4 +1,4 @@
-"""Images of containers: from a registry that wants a password, and that may be away."""
+"""Pulling images from a registry that requires a password and may be unavailable."""
 
 from __future__ import annotations
 

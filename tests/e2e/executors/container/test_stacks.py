@@ -33,7 +33,9 @@ async def said(cluster: Cluster, name: str) -> list[str]:
 
 
 @pytest.mark.long
-async def test_wordpress_and_its_database(docker: EngineProcess, tmp_path: Path) -> None:
+async def test_wordpress_stack_deploys_with_its_database(
+    docker: EngineProcess, tmp_path: Path
+) -> None:
     file = tmp_path / "stack.yml"
     (port,) = free_ports(1)
     file.write_text(WORDPRESS.replace("8000:80", f"{port}:80"))

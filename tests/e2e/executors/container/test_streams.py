@@ -64,7 +64,7 @@ async def behind_proxy(one: EngineProcess, answer: Answer) -> AsyncIterator[Benc
                 yield Bench(executor, SHELL)
 
 
-async def test_a_log_stream_is_taken_up_where_it_broke(
+async def test_broken_log_stream_resumes_where_it_stopped(
     an_engine: EngineProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(logs, "RETRY_S", 0.01)
@@ -116,7 +116,7 @@ async def test_a_slow_reader_gets_every_line(an_engine: EngineProcess) -> None:
 
 
 @pytest.mark.parametrize("tty", [False, True])
-async def test_a_tail_is_followed_without_a_line_twice(an_engine: EngineProcess, tty: bool) -> None:
+async def test_following_a_tail_repeats_no_line(an_engine: EngineProcess, tty: bool) -> None:
     """Most lines share their second, and one is written in two."""
     script = f"trap 'printf 4; sleep 1; echo 4; echo 5; exit' TERM; busybox seq 3; {IDLE}"
     async with ContainerExecutor(an_engine.address) as executor:
@@ -152,7 +152,7 @@ async def test_a_log_ends_though_podman_misses_the_end(
         assert [line.data async for line in bench.executor.logs(id, follow=True)] == said
 
 
-async def test_an_end_is_noticed_though_its_event_is_lost(an_engine: EngineProcess) -> None:
+async def test_exit_is_detected_when_its_event_is_lost(an_engine: EngineProcess) -> None:
     async def answer(request, there, client) -> None:
         if b"/events?" in request:
             await client.send_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -164,7 +164,7 @@ async def test_an_end_is_noticed_though_its_event_is_lost(an_engine: EngineProce
         assert (await bench.executor.wait(id)).code == 3
 
 
-async def test_a_task_ends_with_a_container_that_somebody_removes(an_engine: EngineProcess) -> None:
+async def test_task_ends_when_its_container_is_removed_externally(an_engine: EngineProcess) -> None:
     async with ContainerExecutor(an_engine.address) as executor:
         id = await Bench(executor, SHELL).start(SHELL.shell("true"))
         await trio.to_thread.run_sync(an_engine.clear)

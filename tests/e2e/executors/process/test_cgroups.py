@@ -74,7 +74,7 @@ def members(group: Path) -> list[int]:
 
 
 @V2
-async def test_a_task_lives_below_the_group_of_its_node(unit: tuple[Path, Cgroups, int]) -> None:
+async def test_task_cgroup_is_nested_in_the_node_cgroup(unit: tuple[Path, Cgroups, int]) -> None:
     own, groups, pid = unit
     script = "setsid sleep 1000 & cat /proc/$!/cgroup /proc/self/cgroup"
     container = ContainerSpec("host", command=("sh", "-c", script))
@@ -131,7 +131,9 @@ def test_limits_are_written_below_the_own_group(tmp_path: Path, version: int) ->
 
 
 @pytest.mark.parametrize(("kills", "told"), [(0, False), (1, True)])
-def test_the_kernel_tells_of_kills_for_memory(tmp_path: Path, kills: int, told: bool) -> None:
+def test_out_of_memory_kills_are_read_from_the_cgroup(
+    tmp_path: Path, kills: int, told: bool
+) -> None:
     text = f"low 0\nhigh 0\nmax 12\noom 1\noom_kill {kills}\noom_group_kill 0\n"
     (tmp_path / "memory.events").write_text(text, encoding="ascii")
     supervisor = cast(Any, SimpleNamespace(cgroups=[str(tmp_path)]))

@@ -1,4 +1,4 @@
-"""What only processes can do: leave grandchildren behind, miss programs, be killed from outside."""
+"""The process executor: child processes, start failures, signals, users, limits and logs."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def test_closing_kills_everything_and_leaves_nothing(tmp_path: Path) -> No
         os.waitpid(-1, os.WNOHANG)  # no zombie either
 
 
-async def test_a_killed_task_is_seen(tmp_path: Path) -> None:
+async def test_externally_killed_task_exits_with_137(tmp_path: Path) -> None:
     async with open_bench() as bench:
         task = bench.task(SHELL.runs("ready"))
         await bench.executor.prepare(task)
@@ -100,7 +100,7 @@ async def test_a_killed_task_is_seen(tmp_path: Path) -> None:
         assert (await bench.executor.wait(task.id)).code == 137
 
 
-async def test_a_killed_supervisor_takes_its_task_along() -> None:
+async def test_killing_the_supervisor_kills_its_task() -> None:
     async with open_bench() as bench:
         script = "sleep 1000 & a=$!; setsid sleep 1000 & echo $$ $a $! $PPID; wait"
         id = await bench.start(SHELL.shell(script))
@@ -122,7 +122,7 @@ async def test_a_killed_supervisor_spares_a_task_that_has_the_same_id() -> None:
         assert is_alive(int(other))
 
 
-async def test_when_what_supervisors_are_forked_from_is_killed() -> None:
+async def test_executor_recovers_after_its_fork_server_is_killed() -> None:
     """Its tasks end with it, and the next one starts as if nothing had been."""
     async with open_bench() as bench:
         id, pids = await family(bench)
@@ -133,7 +133,7 @@ async def test_when_what_supervisors_are_forked_from_is_killed() -> None:
         assert await bench.run(SHELL.says("again")) == ["again"]
 
 
-async def test_a_python_that_cannot_be_run(tmp_path: Path) -> None:
+async def test_unusable_python_interpreter_raises_an_error(tmp_path: Path) -> None:
     for python, error in ((str(tmp_path / "none"), OSError), ("/bin/false", TaskFailed)):
         async with open_bench(python=python) as bench:
             task = bench.task(SHELL.says("x"))
@@ -231,7 +231,7 @@ def host(*command: str, **fields: object) -> ContainerSpec:
     return ContainerSpec(image="host", command=command, **fields)  # type: ignore[arg-type]
 
 
-async def test_programs_that_cannot_be_started(tmp_path: Path) -> None:
+async def test_program_that_cannot_start_fails_with_dockers_message(tmp_path: Path) -> None:
     plain, broken = tmp_path / "plain", tmp_path / "broken"
     plain.write_text("not a program")
     broken.write_text("#!/no/such/interpreter\n")
@@ -283,11 +283,11 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("container", "why"), REFUSED, ids=lambda value: str(value)[:20])
-async def test_what_is_refused(container: ContainerSpec, why: str) -> None:
+async def test_invalid_container_specs_are_rejected(container: ContainerSpec, why: str) -> None:
     assert await refusal(container) == why
 
 
-async def test_a_task_that_has_no_room_is_refused(tmp_path: Path) -> None:
+async def test_task_is_rejected_if_its_files_cannot_be_created(tmp_path: Path) -> None:
     """With what the disk says. Any error of it will do; this one can be had for nothing."""
     async with open_bench(state_dir=tmp_path) as bench:
         (tmp_path / "tasks").rmdir()
@@ -301,7 +301,7 @@ async def test_a_task_that_has_no_room_is_refused(tmp_path: Path) -> None:
 # -- how it runs -----------------------------------------------------------------------------------
 
 
-async def test_images() -> None:
+async def test_registered_images_supply_commands_and_defaults() -> None:
     images = {"app": Image(("echo", "from"), ("image",), {"A": "1", "B": "1"}, dir="/")}
     async with open_bench(images=images) as bench:
         assert await bench.run(ContainerSpec(image="app:2.0")) == ["from image"]
@@ -314,7 +314,7 @@ async def test_images() -> None:
         assert await bench.run(ContainerSpec(image="busybox")) == []  # a shell at the end of input
 
 
-async def test_the_environment_of_the_host_stays_outside(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_host_environment_is_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOST_PASSWORD", "hunter2")
     async with open_bench() as bench:
         names = [line.partition("=")[0] for line in await bench.run(host("env"))]
@@ -322,7 +322,7 @@ async def test_the_environment_of_the_host_stays_outside(monkeypatch: pytest.Mon
     assert {"PATH", "HOME", "HOSTNAME", "PYSWARM_TASK_ID"} <= set(names)
 
 
-async def test_a_directory_of_its_own() -> None:
+async def test_each_task_has_its_own_working_directory() -> None:
     async with open_bench() as bench:
         one, two = [await bench.start(SHELL.shell("pwd; touch mine; ls")) for _ in range(2)]
         for id in (one, two):
@@ -335,7 +335,7 @@ async def test_a_directory_of_its_own() -> None:
     assert not Path(directories[1]).exists()
 
 
-async def test_a_state_directory_keeps_logs_for_the_next_life(tmp_path: Path) -> None:
+async def test_logs_in_a_state_directory_survive_a_restart(tmp_path: Path) -> None:
     async with open_bench(state_dir=tmp_path) as bench:
         id = await bench.start(SHELL.says("kept"))
         await bench.executor.wait(id)
@@ -356,7 +356,7 @@ async def test_the_stop_signal_can_be_chosen() -> None:
             assert (await bench.executor.wait(id)).code == 9
 
 
-async def test_a_task_hears_signals_that_its_node_does_not() -> None:
+async def test_task_receives_signals_that_its_node_ignores() -> None:
     """A node that was started with ``nohup``, or in the background of a script, ignores some."""
     mine = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1)
     before = [signal.signal(number, signal.SIG_IGN) for number in mine]
@@ -381,7 +381,7 @@ async def test_a_task_hears_signals_that_its_node_does_not() -> None:
             signal.signal(number, handler)
 
 
-async def test_limits() -> None:
+async def test_ulimits_are_applied() -> None:
     container = attrs.evolve(
         SHELL.shell("ulimit -Sn; ulimit -Hn; ulimit -Sc"),
         ulimits=(Ulimit("nofile", 99, 199), Ulimit("core", 0, 0)),
@@ -396,7 +396,7 @@ async def test_a_limit_that_cannot_be_set_fails_the_start() -> None:
 
 
 @AS_ROOT
-async def test_users_and_groups() -> None:
+async def test_task_runs_as_the_given_user_and_groups() -> None:
     async with open_bench() as bench:
         show = SHELL.shell("id -u; id -g; pwd; touch mine; echo $HOME")
         uid, gid, directory, home = await bench.run(attrs.evolve(show, user="nobody"))
@@ -410,7 +410,7 @@ async def test_users_and_groups() -> None:
 
 
 @AS_ROOT
-async def test_secrets_are_for_the_user_of_the_task() -> None:
+async def test_secrets_are_owned_by_the_task_user() -> None:
     secret = TaskFile("secret", "s", "/run/secrets/s", b"x", mode=0o440, uid="65534", gid="0")
     config = TaskFile("config", "c", "/etc/c", b"y", mode=0o755, uid="nobody", gid="daemon")
     async with open_bench() as bench:
@@ -451,7 +451,7 @@ async def test_a_task_that_ended_keeps_no_secret() -> None:
         assert not place.exists()
 
 
-async def test_both_streams_and_long_lines() -> None:
+async def test_logs_capture_both_streams_and_long_lines() -> None:
     async with open_bench() as bench:
         script = "echo out; echo err >&2; printf '%040000d\\n' 7; printf unfinished"
         id = await bench.start(SHELL.shell(script))
@@ -465,7 +465,7 @@ async def test_both_streams_and_long_lines() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "json-file", "local"])
-async def test_logs_turn_over(name: str) -> None:
+async def test_logs_are_rotated(name: str) -> None:
     options = {"max-size": "4k", "max-file": "3"}
     async with open_bench() as bench:
         task = bench.task(SHELL.shell("for i in $(seq 2000); do echo line $i; done"))
@@ -480,7 +480,7 @@ async def test_logs_turn_over(name: str) -> None:
         assert 0 < len(kept) < 1000
 
 
-async def test_the_driver_none_keeps_nothing() -> None:
+async def test_log_driver_none_stores_nothing() -> None:
     async with open_bench() as bench:
         task = bench.task(SHELL.says("unheard"))
         driver = LogDriver("none")
@@ -499,7 +499,7 @@ async def test_the_driver_none_keeps_nothing() -> None:
         (LogDriver("", {"max-file": "0"}), "max-file must be a positive number: '0'"),
     ],
 )
-async def test_log_drivers_that_are_refused(driver: LogDriver, why: str) -> None:
+async def test_unsupported_log_drivers_are_rejected(driver: LogDriver, why: str) -> None:
     async with open_bench() as bench:
         task = bench.task(SHELL.says("x"))
         task = attrs.evolve(task, task=attrs.evolve(task.task, log_driver=driver))
@@ -507,7 +507,7 @@ async def test_log_drivers_that_are_refused(driver: LogDriver, why: str) -> None
             await bench.executor.prepare(task)
 
 
-async def test_stats_count_the_whole_family() -> None:
+async def test_stats_include_child_processes() -> None:
     async with open_bench() as bench:
         id, _ = await family(bench)
         usage = await bench.executor.stats(id)
@@ -515,14 +515,14 @@ async def test_stats_count_the_whole_family() -> None:
         assert usage.memory_bytes > 0
 
 
-async def test_many_at_once() -> None:
+async def test_many_tasks_run_concurrently() -> None:
     async with open_bench() as bench, trio.open_nursery() as nursery:
         for _ in range(30):
             nursery.start_soon(bench.run, SHELL.says("done"))
     assert bench.made == 30
 
 
-async def test_the_description_can_be_given() -> None:
+async def test_node_description_can_be_overridden() -> None:
     gpu = (GenericResource("gpu", 2),)
     executor = ProcessExecutor(
         hostname="h", labels={"a": "b"}, cpus=1.5, memory_bytes=7, generic=gpu
@@ -540,11 +540,11 @@ async def test_the_description_can_be_given() -> None:
     ("name", "number"),
     [("", 15), ("SIGTERM", 15), ("int", 2), ("9", 9), ("SIGRTMIN+3", 37), ("rtmax-1", 63)],
 )
-def test_signals(name: str, number: int) -> None:
+def test_stop_signal_names_are_parsed(name: str, number: int) -> None:
     assert stop_signal(name) == number
 
 
-def test_the_sweep_spares_the_living(tmp_path: Path) -> None:
+def test_cleanup_spares_directories_of_running_nodes(tmp_path: Path) -> None:
     left = tmp_path / "pyswarm-tasks-left"
     left.mkdir()
     (left / "lock").touch()

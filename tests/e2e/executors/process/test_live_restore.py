@@ -82,7 +82,7 @@ def parent_of(pid: int) -> int:
 # -- the executor
 
 
-async def test_secrets_volumes_and_isolation_continue(tmp_path: Path) -> None:
+async def test_secrets_volumes_and_isolation_survive_a_restore(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     container = ContainerSpec("host", command=tuple(SLEEP), mounts=(Mount(target="/data"),))
     show = 'cat "$PYSWARM_SECRETS_DIR/key" "$PYSWARM_MOUNT_1/file"'

@@ -1,4 +1,4 @@
-"""Log files on disk: what is torn, half written or of another version."""
+"""Task log files: rotation, tailing, torn records and unknown versions."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def texts(directory: Path, tail: int | None = None) -> list[bytes]:
     return [one.data for one in last_lines(LogReader(directory), 0.0, tail)]
 
 
-def test_a_record_that_is_not_whole_yet_is_left_for_later(tmp_path: Path) -> None:
+def test_incomplete_record_is_read_once_it_is_complete(tmp_path: Path) -> None:
     path = tmp_path / "log.000001"
     reader = LogReader(tmp_path)
     assert reader.read() == []
@@ -50,7 +50,7 @@ def test_a_record_that_is_not_whole_yet_is_left_for_later(tmp_path: Path) -> Non
     reader.close()
 
 
-def test_what_is_torn_before_the_next_file_is_given_up(tmp_path: Path) -> None:
+def test_torn_record_at_the_end_of_a_rotated_file_is_skipped(tmp_path: Path) -> None:
     (tmp_path / "log.000001").write_bytes(MAGIC + record(1.0, b"one") + record(2.0, b"two")[:-1])
     (tmp_path / "log.000002").write_bytes(MAGIC + record(3.0, b"three"))
     reader = LogReader(tmp_path)
@@ -58,13 +58,13 @@ def test_what_is_torn_before_the_next_file_is_given_up(tmp_path: Path) -> None:
     reader.close()
 
 
-def test_another_version_is_refused_by_name(tmp_path: Path) -> None:
+def test_unknown_log_format_version_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log.000001").write_bytes(b"pyswarm log 9\n")
     with pytest.raises(Internal, match="pyswarm log 9"):
         LogReader(tmp_path).read()
 
 
-def test_a_reader_that_was_overtaken_goes_on_with_the_oldest(tmp_path: Path) -> None:
+def test_reader_overtaken_by_rotation_resumes_at_the_oldest_line(tmp_path: Path) -> None:
     log = Log(str(tmp_path), size_max=100, files_max=2)
     log.write(1, b"first\n")
     reader = LogReader(tmp_path)
@@ -81,7 +81,7 @@ def test_a_reader_that_was_overtaken_goes_on_with_the_oldest(tmp_path: Path) -> 
     reader.close()
 
 
-def test_lines_are_cut_and_rests_kept(tmp_path: Path) -> None:
+def test_long_lines_are_split_and_partial_lines_are_buffered(tmp_path: Path) -> None:
     log = Log(str(tmp_path), size_max=10**7, files_max=1)
     assert not log.write(1, b"unfin")
     assert not log.write(2, b"other")

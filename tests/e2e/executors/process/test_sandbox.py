@@ -1,4 +1,4 @@
-"""What a process finds around it: mounts, files, names, limits; as root, and as an ordinary user.
+"""The sandbox of a process (mounts, files, names, limits), as root and as an ordinary user.
 
 As root everything is looked at from inside the task, and then the host is looked at: nothing of it
 may be there. What an ordinary user's node does is tried in a process of such a user.
@@ -20,7 +20,7 @@ import attrs
 import pytest
 import trio
 
-from e2e.apart import MS_SHARED, groups_of, mounted
+from e2e.private_namespaces import MS_SHARED, groups_of, mounted
 from pyswarm.agent import Exited, Started, TaskFailed, TaskRejected, task_context
 from pyswarm.agent.executor import Attachment, TaskFile
 from pyswarm.errors import FailedPrecondition, NotFound
@@ -165,7 +165,7 @@ async def test_a_volume_is_open_to_tasks_of_all_users_whatever_the_nodes_umask(
 
 
 @AS_ROOT
-async def test_a_volume_without_a_name_goes_with_its_task(tmp_path: Path) -> None:
+async def test_anonymous_volume_is_removed_with_its_task(tmp_path: Path) -> None:
     async with ProcessExecutor(tmp_path) as executor:
         _, found = await run(
             sh("echo x > /data/f; cat /data/f", mounts=(Mount("/data"),)), executor=executor
@@ -175,7 +175,7 @@ async def test_a_volume_without_a_name_goes_with_its_task(tmp_path: Path) -> Non
 
 
 @AS_ROOT
-async def test_binds(tmp_path: Path) -> None:
+async def test_bind_mounts_expose_host_files_and_directories(tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     (tmp_path / "one").write_text("1\n", encoding="utf-8")
     bound = Mount("/b/c", str(tmp_path), type=MountType.BIND)
@@ -187,7 +187,7 @@ async def test_binds(tmp_path: Path) -> None:
 
 
 @AS_ROOT
-async def test_a_bound_directory_that_another_mount_hides() -> None:
+async def test_bind_source_is_resolved_on_the_host_despite_other_mounts() -> None:
     """Sources are those of the host, whatever else is mounted over them."""
     with tempfile.TemporaryDirectory(dir="/tmp") as place:
         Path(place, "f").write_text("there\n", encoding="utf-8")
@@ -214,7 +214,7 @@ async def test_a_task_inherits_no_descriptor_of_its_namespace() -> None:
 
 
 @AS_ROOT
-async def test_tmpfs() -> None:
+async def test_tmpfs_mount_options_are_applied() -> None:
     sized = Mount("/tm", type=MountType.TMPFS, tmpfs=TmpfsOptions(1 << 20, 0o700))
     by_api = Mount("/api", type=MountType.TMPFS, tmpfs=TmpfsOptions(options='[["exec"]]'))
     script = (
@@ -227,7 +227,7 @@ async def test_tmpfs() -> None:
 
 
 @AS_ROOT
-async def test_a_read_only_root() -> None:
+async def test_read_only_root_leaves_work_directory_and_volumes_writable() -> None:
     script = (
         "touch /x /etc/x /tmp/x /run/secrets/x 2>/dev/null; ls /x /etc/x /tmp/x 2>/dev/null;"
         "touch here && echo here; touch /data/f && echo volume; echo x > /dev/null && echo device"
@@ -299,13 +299,13 @@ BAD_MOUNTS = [
 
 @AS_ROOT  # others are refused some of these earlier
 @pytest.mark.parametrize(("mount", "why"), BAD_MOUNTS, ids=lambda value: str(value)[:30])
-async def test_mounts_that_cannot_be(mount: Mount, why: str) -> None:
+async def test_invalid_mounts_are_rejected(mount: Mount, why: str) -> None:
     with pytest.raises(TaskRejected) as caught:
         await run(sh("true", mounts=(mount,)))
     assert str(caught.value) == why
 
 
-async def test_a_variable_without_a_name() -> None:
+async def test_environment_variable_without_a_name_is_rejected() -> None:
     with pytest.raises(TaskRejected, match=r"^invalid environment variable: =x$"):
         await run(sh("true", env=("A=1", "=x")))
 
@@ -328,7 +328,7 @@ def in_memory(path: Path, propagation: int) -> Iterator[None]:
 
 
 @AS_ROOT
-async def test_a_bind_may_follow_what_its_host_mounts(tmp_path: Path) -> None:
+async def test_slave_bind_propagation_shows_later_host_mounts(tmp_path: Path) -> None:
     """And only this one, and nothing that the task mounts comes back."""
     top, later, below = tmp_path / "top", tmp_path / "top/later", tmp_path / "top/below"
     with in_memory(top, MS_SHARED), in_memory(below, MS_SHARED):
@@ -370,7 +370,7 @@ async def test_a_bind_may_follow_what_its_host_mounts(tmp_path: Path) -> None:
 
 
 @AS_ROOT
-async def test_a_shared_bind_brings_the_host_what_the_task_mounts(tmp_path: Path) -> None:
+async def test_shared_bind_propagation_shows_task_mounts_to_the_host(tmp_path: Path) -> None:
     top, below = tmp_path / "top", tmp_path / "top/below"
     with in_memory(top, MS_SHARED), in_memory(below, MS_SHARED):
         mounts = (following("/all", top, "rshared"), following("/one", top, "shared"))
@@ -387,7 +387,7 @@ async def test_a_shared_bind_brings_the_host_what_the_task_mounts(tmp_path: Path
 @pytest.mark.parametrize(
     ("propagation", "lacks"), [("rslave", "shared or slave"), ("rshared", "shared")]
 )
-async def test_a_bind_cannot_follow_what_nobody_is_told(
+async def test_bind_propagation_fails_on_a_private_source_mount(
     tmp_path: Path, propagation: str, lacks: str
 ) -> None:
     alone = tmp_path / "alone"
@@ -401,7 +401,7 @@ async def test_a_bind_cannot_follow_what_nobody_is_told(
 
 
 @AS_ROOT
-async def test_names() -> None:
+async def test_hostname_hosts_and_dns_settings_are_applied() -> None:
     container = sh(
         "hostname; cat /etc/hosts; grep -v '^#' /etc/resolv.conf",
         hostname="web-1",
@@ -415,7 +415,7 @@ async def test_names() -> None:
     assert os.uname().nodename != "web-1"
 
 
-async def test_a_terminal() -> None:
+async def test_tty_option_gives_the_task_a_terminal() -> None:
     found = await lines(
         sh("tty -s && echo terminal; test -t 1 && echo out; echo err >&2", tty=True)
     )
@@ -423,7 +423,7 @@ async def test_a_terminal() -> None:
 
 
 @AS_ROOT
-async def test_capabilities_and_sysctls() -> None:
+async def test_capabilities_and_sysctls_apply_only_to_the_task() -> None:
     before = Path("/proc/sys/kernel/msgmax").read_text(encoding="ascii")
     script = "grep CapEff /proc/self/status; cat /proc/sys/kernel/msgmax"
     fields = {"capability_drop": ("ALL",), "capability_add": ("CAP_CHOWN",)}
@@ -449,7 +449,7 @@ async def test_a_health_check_sees_what_the_task_sees() -> None:
         assert await executor.probe("t1") == 0
 
 
-async def test_an_image_may_bring_a_health_check() -> None:
+async def test_health_check_is_inherited_from_the_image() -> None:
     check = Healthcheck(test=("CMD", "test", "-e", "here"), interval=0.02, retries=500)
     images = {"app": Image(("sh", "-c", "sleep 0.1; touch here; sleep 100"), healthcheck=check)}
     task = task_context(Task("t1", "s1", TaskSpec(ContainerSpec("app"))), hostname="")
@@ -461,7 +461,7 @@ async def test_an_image_may_bring_a_health_check() -> None:
 
 
 @AS_ROOT
-async def test_another_user_in_a_sandbox() -> None:
+async def test_sandboxed_task_runs_as_another_user() -> None:
     found = await lines(
         sh(
             "id -u; cat /run/secrets/pw; touch /data/f && echo wrote",
@@ -474,7 +474,9 @@ async def test_another_user_in_a_sandbox() -> None:
 
 
 @AS_ROOT
-async def test_another_user_works_behind_closed_doors(tmp_path: Path) -> None:
+async def test_another_user_can_use_its_work_directory_in_a_private_state_directory(
+    tmp_path: Path,
+) -> None:
     """The state directory is the node's alone; a task's directory is its own all the same."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o700)
@@ -486,7 +488,7 @@ async def test_another_user_works_behind_closed_doors(tmp_path: Path) -> None:
             assert (exited.code, found) == (0, ["/run/pyswarm/work", "mine", "/etc"])
 
 
-async def test_generic_resources_are_named() -> None:
+async def test_generic_resources_are_passed_in_the_environment() -> None:
     generic = (GenericResource("gpu", names=("u1", "u2")), GenericResource("fpga", 3))
     _, found = await run(sh("echo $DOCKER_RESOURCE_GPU $DOCKER_RESOURCE_FPGA"), generic=generic)
     assert found == ["u1,u2 3"]
@@ -500,21 +502,21 @@ def limited(**limits: int) -> ResourceRequirements:
 
 
 @LIMITED
-async def test_too_much_memory_is_told() -> None:
+async def test_exceeding_the_memory_limit_is_reported_as_out_of_memory() -> None:
     script = "exec python3 -c 'x = bytearray(200 << 20)'"
     exited, _ = await run(sh(script), limits=limited(memory_bytes=32 << 20))
     assert exited == Exited(137, "out of memory")
 
 
 @LIMITED
-async def test_too_many_processes() -> None:
+async def test_pids_limit_is_enforced() -> None:
     script = "for i in 1 2 3 4 5 6; do sleep 1 & done"
     exited, found = await run(sh(script), limits=limited(pids=4))
     assert exited.code != 0 and "fork" in " ".join(found).lower()
 
 
 @LIMITED
-async def test_cpu_time() -> None:
+async def test_cpu_limit_is_applied() -> None:
     groups = Cgroups.find()
     path = "/sys/fs/cgroup/cpu$(grep :cpu: /proc/self/cgroup | cut -d: -f3)/cpu.cfs_quota_us"
     if groups.version == 2:
@@ -558,7 +560,7 @@ trio.run(main)
 
 @LIMITED
 @pytest.mark.parametrize("step", ["prepared", "started"])
-async def test_nothing_is_left_of_a_node_that_was_killed(tmp_path: Path, step: str) -> None:
+async def test_killed_node_leaves_nothing_behind(tmp_path: Path, step: str) -> None:
     node = subprocess.Popen(
         [sys.executable, "-c", NODE, str(tmp_path), step], stdout=subprocess.PIPE, text=True
     )
@@ -677,7 +679,7 @@ def may_run(python: str) -> bool:
 
 
 @pytest.mark.long
-def test_an_ordinary_user(tmp_path: Path) -> None:
+def test_sandbox_works_without_root(tmp_path: Path) -> None:
     """In a process of its own, which gives root up."""
     if os.geteuid() != 0:
         trio.run(as_ordinary_user, sys.executable)

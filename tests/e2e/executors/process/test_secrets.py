@@ -1,4 +1,4 @@
-"""Where a process's secrets are, and that nothing of them stays: not even after a kill -9."""
+"""Where the secrets of a process are stored, and their removal, even after ``kill -9``."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def left_behind(*places: Path) -> list[Path]:
     ]
 
 
-async def test_in_memory_for_the_tasks_user_alone_and_gone_at_its_end(tmp_path: Path) -> None:
+async def test_secrets_are_private_in_tmpfs_and_removed_when_the_task_ends(tmp_path: Path) -> None:
     bench = Bench(ProcessExecutor(tmp_path), SHELL)
     container = SHELL.shell('stat -f -c %T "$PYSWARM_SECRETS_DIR"; stat -c %a $(dirname '
                             '"$PYSWARM_SECRETS_DIR"); cat "$PYSWARM_SECRETS_DIR/key"')  # fmt: skip
@@ -63,7 +63,7 @@ async def test_without_a_tmpfs_there_is_a_warning(
         assert left_behind(tmp_path) == []
 
 
-def test_what_counts_as_memory(tmp_path: Path) -> None:
+def test_memory_backed_file_systems_are_detected(tmp_path: Path) -> None:
     mounts = tmp_path / "mounts"
     for text, expected in (
         ("tmpfs /dev/shm tmpfs rw 0 0\n", True),

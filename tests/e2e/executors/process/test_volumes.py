@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from e2e.apart import mounted
+from e2e.private_namespaces import mounted
 from pyswarm.agent import TaskContext, TaskFailed, TaskRejected, task_context
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import volume_mounts
@@ -61,7 +61,7 @@ def threads() -> list[str]:
 
 
 @AS_ROOT
-async def test_tasks_of_the_same_time_share_what_is_mounted(tmp_path: Path) -> None:
+async def test_concurrent_tasks_share_one_mount(tmp_path: Path) -> None:
     host = mounted()
     show = "grep ' /mnt/v ' /proc/mounts | cut -d' ' -f3; stat -c '%u %a' /mnt/v; ls /mnt/v"
     async with ProcessExecutor(tmp_path) as executor:
@@ -90,7 +90,7 @@ async def test_tasks_of_the_same_time_share_what_is_mounted(tmp_path: Path) -> N
 
 
 @AS_ROOT
-async def test_a_directory_may_be_mounted(tmp_path: Path) -> None:
+async def test_volume_can_bind_a_host_directory(tmp_path: Path) -> None:
     device = tmp_path / "device"
     device.mkdir()
     bind = {"type": "none", "device": str(device), "o": "bind"}
@@ -132,7 +132,9 @@ FAILURES = [
 
 @AS_ROOT
 @pytest.mark.parametrize(("options", "why"), FAILURES, ids=range(len(FAILURES)))
-async def test_what_cannot_be_mounted(tmp_path: Path, options: dict[str, str], why: str) -> None:
+async def test_mount_failures_are_reported(
+    tmp_path: Path, options: dict[str, str], why: str
+) -> None:
     path = tmp_path / "volumes" / "vol" / "data"
     async with ProcessExecutor(tmp_path) as executor:
         found = await failure(executor, using("t1", "true", options))
@@ -150,7 +152,9 @@ REFUSALS = [
 
 @AS_ROOT
 @pytest.mark.parametrize(("options", "why"), REFUSALS, ids=range(len(REFUSALS)))
-async def test_options_that_are_refused(tmp_path: Path, options: dict[str, str], why: str) -> None:
+async def test_invalid_volume_options_are_rejected(
+    tmp_path: Path, options: dict[str, str], why: str
+) -> None:
     async with ProcessExecutor(tmp_path) as executor:
         with pytest.raises(TaskRejected) as caught:
             await executor.prepare(using("t1", "true", options))
@@ -182,7 +186,7 @@ async def test_without_root_nothing_is_mounted(
 
 
 @AS_ROOT
-async def test_a_file_server_that_does_not_answer_holds_nobody_up(
+async def test_unresponsive_file_server_does_not_block_other_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, answer = threading.Event(), threading.Event()
@@ -250,7 +254,7 @@ trio.run(main)
 
 
 @AS_ROOT
-async def test_what_a_killed_node_had_mounted_goes_with_it(tmp_path: Path) -> None:
+async def test_volume_mounts_disappear_when_the_node_is_killed(tmp_path: Path) -> None:
     """With the node and its task, before any other node is there to see to it."""
     name = f"of-{os.getpid()}"
     node = subprocess.Popen(

@@ -45,6 +45,6 @@ with Cluster.init(listen_addr="10.99.0.1:2377", advertise_addr="10.200.0.9:2377"
 """
 
 
-def test_a_dns_server_on_an_internal_network_and_a_manager_in_the_gateway_pool() -> None:
+def test_internal_dns_server_and_manager_in_the_gateway_pool_are_reachable() -> None:
     with hosts() as (host, _):
         subprocess.run(on(host, PROGRAM), check=True, timeout=2 * WAIT_S)

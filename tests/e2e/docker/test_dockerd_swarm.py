@@ -122,7 +122,7 @@ async def test_create_scale_and_wait(dockerd: EngineProcess, name: str) -> None:
             await web.refresh()
 
 
-async def test_an_api_as_old_as_docker_1_12(
+async def test_client_works_with_the_api_of_docker_1_12(
     dockerd: EngineProcess, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Docker's present engine speaks it, too."""
@@ -147,7 +147,7 @@ async def test_an_api_as_old_as_docker_1_12(
             pass
 
 
-async def test_why_a_task_is_not_running(dockerd: EngineProcess, name: str) -> None:
+async def test_explain_reports_why_a_task_is_not_running(dockerd: EngineProcess, name: str) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         constraints = ["node.labels.disk==ssd"]
         web = await swarm.services.create(name, **SLEEP, constraints=constraints, replicas=2)
@@ -168,7 +168,7 @@ async def test_why_a_task_is_not_running(dockerd: EngineProcess, name: str) -> N
         await node.label(disk=None)
 
 
-async def test_reading_never_writes(dockerd: EngineProcess, name: str) -> None:
+async def test_read_only_connection_rejects_writes(dockerd: EngineProcess, name: str) -> None:
     async with Cluster.connect(dockerd.address) as swarm:
         with pytest.raises(PermissionDenied, match="read-only") as caught:
             await swarm.services.create(name, image=IMAGE)
@@ -178,7 +178,9 @@ async def test_reading_never_writes(dockerd: EngineProcess, name: str) -> None:
             await node.drain()
 
 
-async def test_secrets_configs_and_networks(dockerd: EngineProcess, name: str) -> None:
+async def test_secrets_configs_and_networks_are_managed_on_dockerd(
+    dockerd: EngineProcess, name: str
+) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         secret = await swarm.secrets.create(name, "s3cret", labels={"a": "b"})
         config = await swarm.configs.create(name, "text")
@@ -198,7 +200,9 @@ async def test_secrets_configs_and_networks(dockerd: EngineProcess, name: str) -
             await one.remove()
 
 
-async def test_docker_py_changes_things_at_the_same_time(dockerd: EngineProcess, name: str) -> None:
+async def test_concurrent_updates_with_docker_py_are_not_lost(
+    dockerd: EngineProcess, name: str
+) -> None:
     """Both change one service again and again: nothing that either did is lost."""
     other = docker.DockerClient(base_url=dockerd.address)
 
@@ -372,7 +376,7 @@ async def test_a_rollback_restores_all_that_a_deployment_changed(
 
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason="there is no docker CLI here")
-async def test_the_docker_cli_and_we_go_on_with_each_other_s_stack(
+async def test_docker_cli_and_sdk_redeploy_each_others_stack_without_restarts(
     dockerd: EngineProcess, file: Path
 ) -> None:
     """Neither makes a new secret of one that has not changed, and no task is restarted."""
@@ -417,7 +421,7 @@ async def test_images_are_pinned_to_digests(dockerd: EngineProcess, tmp_path: Pa
         await web.remove()
 
 
-async def test_tokens_and_keys_are_docker_s(dockerd: EngineProcess) -> None:
+async def test_join_tokens_and_unlock_keys_are_managed_on_dockerd(dockerd: EngineProcess) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         old = await swarm.join_token("worker")
         new = await swarm.rotate_join_token("worker")
@@ -430,7 +434,7 @@ async def test_tokens_and_keys_are_docker_s(dockerd: EngineProcess) -> None:
         assert (spec.autolock, spec.task_history_retention_limit) == (False, 3)
 
 
-async def test_what_docker_cannot_do_is_refused_by_name(dockerd: EngineProcess) -> None:
+async def test_unsupported_methods_raise_unimplemented(dockerd: EngineProcess) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         with pytest.raises(Unimplemented, match=r"backup\(\) is not supported"):
             await swarm.backup("/nowhere")
@@ -447,13 +451,13 @@ async def test_what_docker_cannot_do_is_refused_by_name(dockerd: EngineProcess) 
         assert "Docker's swarm" in repr(swarm)
 
 
-async def test_an_engine_in_no_swarm(tmp_path: Any) -> None:
+async def test_connect_fails_if_no_daemon_listens(tmp_path: Any) -> None:
     with pytest.raises(Unavailable, match="no daemon listens"):
         async with Cluster.connect(f"unix://{tmp_path}/none.sock"):
             pass
 
 
-async def test_a_client_proves_who_it_is(
+async def test_client_authenticates_with_a_tls_certificate(
     dockerd: EngineProcess, authority: Certificates, port: int, tmp_path: Path
 ) -> None:
     url = f"tcp://127.0.0.1:{port}"
@@ -482,7 +486,7 @@ async def test_a_client_proves_who_it_is(
     not HAS_CLI, reason="there is no docker CLI here, which ssh:// runs on the host"
 )
 @pytest.mark.long
-async def test_an_engine_by_a_real_ssh(
+async def test_client_connects_to_an_engine_over_ssh(
     dockerd: EngineProcess, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = dockerd.address.replace("unix://", "ssh://farm")

@@ -1,4 +1,4 @@
-"""A scheduler plug-in that raises for one service costs only that service."""
+"""A scheduler plug-in that raises for one service affects only that service."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A node of containers, or its engine, killed in and after each request that changes something.
+"""Kills a container node, or its engine, during and after each mutating request.
 
-``python -m e2e.container_cuts ENGINE`` runs nodes until one of them comes through a task's
+``python -m e2e.container_crash_points ENGINE`` runs nodes until one of them comes through a task's
 life. The N-th is killed (``kill -9``) at the N-th moment: when a change was sent, which the engine
 then makes for nobody, or when it was answered. After each, a node that still has the task finds or
 makes its one container, and a node that does not have it leaves none.

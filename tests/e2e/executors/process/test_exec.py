@@ -1,4 +1,4 @@
-"""Commands beside a task, run by the executor: where they are, what they may, how they end."""
+"""Running a command in a task (exec): its environment, privileges, streams and exit."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def is_gone(pid: int) -> None:
 
 
 @AS_ROOT
-async def test_it_is_where_the_task_is() -> None:
+async def test_exec_shares_the_environment_and_privileges_of_the_task() -> None:
     no_raw = "test $(( 0x$(sed -n 's/CapBnd:.//p' /proc/self/status) >> 13 & 1 )) = 0"
     check = Healthcheck(("CMD-SHELL", no_raw), interval=1000.0)
     async with running(
@@ -88,7 +88,7 @@ async def test_it_is_where_the_task_is() -> None:
         assert (await heard(await executor.execute("t1", as_nobody)))[1] == "65534\n/\n/tmp\n"
 
 
-async def test_its_streams() -> None:
+async def test_exec_streams_large_input_and_output() -> None:
     """Input larger than any pipe, and output that nobody took yet; both ends are told."""
     async with running() as executor:
         script = "cat; echo done >&2; exit 3"
@@ -112,7 +112,7 @@ async def test_its_streams() -> None:
         await is_gone(int(out))
 
 
-async def test_its_terminal() -> None:
+async def test_exec_terminal_can_be_resized() -> None:
     async with running() as executor:
         command = sh(
             "test -t 0 && stty size; read x; stty size", tty=True, size=(24, 80), stdin=True
@@ -136,7 +136,9 @@ async def test_its_terminal() -> None:
         (sh("x", user="nosuch"), 126, "unable to find user nosuch: no matching entries in passwd"),
     ],
 )
-async def test_what_cannot_begin(command: Command, code: int, words: str) -> None:
+async def test_exec_that_cannot_start_raises_command_failed(
+    command: Command, code: int, words: str
+) -> None:
     async with running() as executor:
         with pytest.raises(CommandFailed) as problem:
             await executor.execute("t1", command)
@@ -144,7 +146,7 @@ async def test_what_cannot_begin(command: Command, code: int, words: str) -> Non
 
 
 @pytest.mark.parametrize("who", ["task", "supervisor"])
-async def test_it_ends_with_its_task(who: str) -> None:
+async def test_exec_ends_with_its_task(who: str) -> None:
     async with running() as executor:
         execution = await executor.execute("t1", sh("setsid sleep 1000 & echo $!; sleep 1000"))
         output = await execution.read()

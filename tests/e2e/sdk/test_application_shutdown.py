@@ -88,7 +88,7 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def test_fastapi_with_viewers_that_come_and_go(tmp_path: Path) -> None:
+def test_fastapi_application_shuts_down_cleanly_after_viewers_disconnect(tmp_path: Path) -> None:
     pytest.importorskip("fastapi")
     (tmp_path / "app.py").write_text(APPLICATION + TEST_ROUTES)
     with ExitStack() as stack:

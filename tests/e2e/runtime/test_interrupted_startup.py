@@ -1,4 +1,4 @@
-"""A program that ends while its node is about to begin."""
+"""A program that is cancelled or interrupted while its node starts."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ class Interrupted(CallableExecutor):
             await trio.sleep(0.01)
 
 
-async def test_a_cancelled_start_ends() -> None:
+async def test_startup_can_be_cancelled() -> None:
     with trio.CancelScope() as scope:
         async with Cluster.init(executor=Interrupted(scope.cancel)):
             await trio.sleep_forever()
     assert scope.cancelled_caught
 
 
-def test_ctrl_c_ends_a_start() -> None:
+def test_ctrl_c_interrupts_startup() -> None:
     async def main() -> None:
         async with Cluster.init(executor=Interrupted(lambda: os.kill(os.getpid(), signal.SIGINT))):
             await trio.sleep_forever()
@@ -48,7 +48,7 @@ def test_ctrl_c_ends_a_start() -> None:
 
 
 @pytest.mark.parametrize("way", [Cluster.init, Cluster.open_or_init])
-async def test_a_swarm_that_was_never_founded_is_in_nobodys_way(way, tmp_path) -> None:
+async def test_interrupted_init_does_not_block_the_next_init(way, tmp_path) -> None:
     """Nobody else has it, so the next start may begin anew."""
     with trio.CancelScope() as scope:
         async with Cluster.init(state_dir=tmp_path, executor=Interrupted(scope.cancel)):

@@ -1,4 +1,4 @@
-"""Processes, disks and published ports without what only Linux has: see ``macos_likeness.py``."""
+"""Processes, disks and published ports without Linux-only features: see ``simulate_macos.py``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="the likeness is made of Linux"),
 ]
 
-LIKENESS = [sys.executable, str(Path(__file__).parents[2] / "macos_likeness.py")]
+LIKENESS = [sys.executable, str(Path(__file__).parents[2] / "simulate_macos.py")]
 EXAMPLE = Path(__file__).parents[4] / "examples" / "routing_mesh.py"
 
 PROGRAM = """
@@ -107,7 +107,7 @@ async def test_a_tasks_group_ends_with_a_killed_node(tmp_path: Path) -> None:
     await until(lambda: not any(map(is_alive, pids)))
 
 
-def test_a_task_that_wants_no_new_privileges_is_not_run_with_them(tmp_path: Path) -> None:
+def test_no_new_privileges_is_rejected_where_unsupported(tmp_path: Path) -> None:
     body = """
     async with ProcessExecutor() as executor:
         spec = attrs.evolve(SHELL.says("x"), privileges=Privileges(no_new_privileges=True))
@@ -120,7 +120,7 @@ def test_a_task_that_wants_no_new_privileges_is_not_run_with_them(tmp_path: Path
     assert said.startswith("privileges.no_new_privileges is not supported")
 
 
-def test_a_swarm_on_disk_restarts_and_says_what_its_networks_lack(tmp_path: Path) -> None:
+def test_swarm_restarts_from_disk_and_reports_missing_network_features(tmp_path: Path) -> None:
     body = """
     options = dict(listen_addr="127.0.0.1:0", state_dir="state", executor=ProcessExecutor())
     async with Cluster.init(**options) as cluster:
@@ -160,5 +160,5 @@ def test_one_port_answers_on_ten_nodes_once_they_have_addresses() -> None:
     assert done.stdout.count("  hello from web.") == 10
 
 
-def test_a_node_says_how_to_get_its_loopback_address() -> None:
+def test_missing_loopback_alias_error_shows_the_fix() -> None:
     assert "sudo ifconfig lo0 alias 127.0.1.1" in example([]).stderr

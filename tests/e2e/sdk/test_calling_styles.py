@@ -126,7 +126,7 @@ def caller(request: pytest.FixtureRequest, tmp_path: Path):
             yield Caller(style, lambda: cls.init(executor=executor(), own_thread=bool(place)))
 
 
-def test_a_service_from_creation_to_removal(caller: Caller) -> None:
+def test_service_is_created_updated_and_removed(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         web = await done(cluster.services.create("web", image="greeter"))
         await done(web.scale(2))
@@ -177,7 +177,7 @@ def test_errors_keep_their_classes(caller: Caller) -> None:
         caller.run(behaviour)
 
 
-def test_events_and_payloads(caller: Caller, tmp_path: Path) -> None:
+def test_events_and_config_payloads_are_delivered(caller: Caller, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("from a file")
 
     async def behaviour(cluster) -> None:
@@ -190,7 +190,7 @@ def test_events_and_payloads(caller: Caller, tmp_path: Path) -> None:
     caller.run(behaviour)
 
 
-def test_a_rule_runs_where_the_application_does(caller: Caller) -> None:
+def test_autoscaling_rule_runs_in_the_application_thread(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         web = await done(cluster.services.create("web", image="greeter"))
         home = threading.current_thread()
@@ -278,7 +278,7 @@ class Database:
     version: str
 
 
-def test_objects_and_transactions(caller: Caller) -> None:
+def test_custom_objects_support_watches_and_transactions(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         databases = cluster.objects(Database)
         orders = await done(databases.create("orders", Database("16"), labels={"team": "shop"}))

@@ -1,4 +1,4 @@
-"""A command as the first process of a container, where the kernel drops what nobody handles."""
+"""A command as PID 1 of a container, where the kernel drops unhandled signals."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ pyswarm.cli.main()
 
 
 @pytest.mark.skipif(not can_make_namespaces(), reason="only root makes namespaces")
-def test_a_signal_ends_it_while_it_starts() -> None:
+def test_sigterm_during_startup_terminates_pid_1() -> None:
     command = ["unshare", "--pid", "--fork", "--kill-child", sys.executable, "-c", HELD]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as outside:
         assert outside.stdout is not None

@@ -1,4 +1,4 @@
-"""The swarm in other people's programs: blocking code, asyncio programs, their pytest runs."""
+"""``Cluster`` embedded in blocking code, asyncio programs and users' pytest runs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarms import IMAGES, WAIT_S, executor
 # -- blocking
 
 
-def test_the_same_names_as_blocking_calls() -> None:
+def test_blocking_api_mirrors_the_async_api() -> None:
     """Verbs, collections, attributes, iteration and errors."""
     network = MemoryNetwork()
     with blocking.Cluster.init(network=network, executor=executor(), name="node-1") as cluster:
@@ -68,7 +68,7 @@ def outcome_logs(service: Any) -> list[Any]:
     return list(task.logs())
 
 
-def test_blocking_errors_come_out_where_they_belong() -> None:
+def test_blocking_api_raises_errors_at_the_call_that_caused_them() -> None:
     """Bad arguments at once; a node that cannot start on entering; the block's own as itself."""
     with pytest.raises(InvalidArgument):
         blocking.Cluster.init(subnet_size=99)
@@ -143,7 +143,7 @@ def test_cancelling_the_asyncio_task_stops_the_swarm() -> None:
 
 
 @pytest.mark.parametrize("own_thread", [False, True])
-def test_asyncio_calls_a_cluster_that_runs_as_its_guest(own_thread: bool) -> None:
+def test_asyncio_calls_a_cluster_running_in_guest_mode(own_thread: bool) -> None:
     box: list[Cluster] = []
     is_up = asyncio.Event()
 
@@ -196,7 +196,7 @@ def test_trio(local_swarm):
 """
 
 
-def test_the_fixtures_for_other_peoples_tests(tmp_path: Path) -> None:
+def test_pytest_fixtures_work_in_a_user_project(tmp_path: Path) -> None:
     """In a pytest of its own, as a user's project has it."""
     (tmp_path / "test_theirs.py").write_text(TESTS)
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
@@ -208,7 +208,7 @@ def test_the_fixtures_for_other_peoples_tests(tmp_path: Path) -> None:
     assert "2 passed" in done.stdout
 
 
-def test_a_block_of_any_kind() -> None:
+def test_blocking_wrapper_works_for_a_local_swarm() -> None:
     """Whatever has verbs can be used from plain code: here a whole local swarm."""
     from pyswarm.testing import LocalSwarm
 

@@ -1,4 +1,4 @@
-"""A RaftNode's state in slices: peers are answered, and nobody is elected, between one and another.
+"""Snapshots in slices: a RaftNode keeps answering its peers between slices.
 
 In virtual time, where a slice takes as long as it says: a member that did all of them at once would
 be silent for longer than any election timeout.
@@ -99,7 +99,7 @@ async def lagging(swarm: Group) -> tuple[RaftNode, RaftNode, int]:
 
 
 @in_virtual_time
-async def test_peers_are_answered_while_a_leaders_snapshot_becomes_the_state(clock) -> None:
+async def test_peers_are_answered_while_a_snapshot_is_restored(clock) -> None:
     machine = lambda: Slices(lambda: clock.jump(SLICE_SECONDS))  # noqa: E731
     async with group(machine=machine, snapshot_entries=100, tick_seconds=TICK) as swarm:
         leader, other, id = await lagging(swarm)
@@ -158,7 +158,7 @@ async def test_commands_are_applied_while_a_snapshot_is_taken_and_are_not_in_it(
 
 
 @in_virtual_time
-async def test_a_snapshot_that_comes_while_another_becomes_the_state(clock) -> None:
+async def test_snapshot_arriving_during_a_restore_is_installed(clock) -> None:
     async with group(machine=Slices, snapshot_entries=100, tick_seconds=TICK) as swarm:
         leader, _, id = await lagging(swarm)
         swarm.machine = lambda: held_slices(lambda: clock.jump(SLICE_SECONDS))
@@ -182,7 +182,7 @@ def held_slices(pause: Callable[[], None] = lambda: None) -> Slices:
     return machine
 
 
-def test_a_crash_in_the_middle_leaves_what_can_be_started_again(tmp_path) -> None:
+def test_member_restarts_after_a_crash_during_a_sliced_snapshot(tmp_path) -> None:
     clock = MockClock(autojump_threshold=0)  # it runs away while the disk's thread is at work
     trio.run(crash_in_the_middle, tmp_path, clock, clock=clock)
 
@@ -217,7 +217,7 @@ async def crash_in_the_middle(tmp_path: Path, clock: MockClock) -> None:
 
 
 @in_virtual_time
-async def test_what_the_machine_raises_in_a_slice_ends_the_member(clock) -> None:
+async def test_state_machine_error_in_a_slice_stops_the_member(clock) -> None:
     class Failing(Slices):
         def restore_slices(self, slices: Iterator[bytes]) -> Iterator[None]:
             yield
@@ -234,7 +234,7 @@ async def test_what_the_machine_raises_in_a_slice_ends_the_member(clock) -> None
                 await trio.sleep_forever()
 
 
-async def test_a_large_state_reaches_one_who_joins_over_sockets(tmp_path: Path) -> None:
+async def test_large_snapshot_reaches_a_new_member_over_sockets(tmp_path: Path) -> None:
     """Of 6 MB: where a snapshot is one message, 4 MB are often the end."""
     server, client = tls_contexts(tmp_path)
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
@@ -272,7 +272,7 @@ def started_with(machine: StateMachine | SlicedStateMachine, snapshot: Snapshot)
     RaftNode(machine, disk, MemoryTransport({}, "a"), id=1)
 
 
-async def test_a_machine_that_has_grown_reads_what_it_gave_as_a_small_one() -> None:
+async def test_sliced_state_machine_restores_an_unsliced_snapshot() -> None:
     small = Snapshot(9, 1, ALONE, split_chunks(b'["1", "2"]'))
     grown = Both()
     started_with(grown, small)
@@ -282,7 +282,7 @@ async def test_a_machine_that_has_grown_reads_what_it_gave_as_a_small_one() -> N
 
 
 @pytest.mark.parametrize("count", [0, 1, 95])
-async def test_a_small_machine_says_that_it_cannot_read_slices(count: int) -> None:
+async def test_sliced_snapshot_requires_restore_slices(count: int) -> None:
     machine = Slices()
     machine.commands = [str(number) for number in range(count)]
     snapshot = Snapshot(9, 1, ALONE, chunks_of(machine))

@@ -40,7 +40,7 @@ def managers() -> Iterator[list[EngineProcess]]:
             one.kill()
 
 
-async def test_a_leader_that_dies_and_a_quorum_that_is_lost(managers: list[EngineProcess]) -> None:
+async def test_client_handles_leader_failure_and_quorum_loss(managers: list[EngineProcess]) -> None:
     leader, here, other = managers
     async with Cluster.connect(here.address, write=True) as swarm:
         web = await swarm.services.create("web", image=IMAGE, replicas=0)

@@ -49,7 +49,7 @@ async def start(
     return await started(nursery, ["ip", "netns", "exec", namespace], state_dir, listen, *join)
 
 
-async def test_a_leader_is_cut_off_in_a_network_that_loses_every_fifth_frame(
+async def test_swarm_survives_a_partitioned_leader_with_20_percent_packet_loss(
     network: tuple[Switch, list[str]], tmp_path: Path
 ) -> None:
     switch, names = network

@@ -1,4 +1,4 @@
-"""Runs a program on Linux without what macOS lacks: ``python macos_likeness.py PROGRAM [ARG ...]``.
+"""Runs a program on Linux without what macOS lacks: ``python simulate_macos.py PROGRAM [ARG ...]``.
 
 This shows that the ways for other systems are taken, and work together. It cannot show how the
 kernel of a Mac behaves. Libraries are imported first, and keep their ways for Linux.

@@ -1,4 +1,4 @@
-"""Updates as people make them: by forms, with progress; rotation of secrets; drivers."""
+"""Service updates with progress, secret rotation and drivers, schedules and autoscaling."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def settled(service: Any) -> None:
 # -- updates
 
 
-async def test_forms_change_what_they_name() -> None:
+async def test_add_and_remove_keywords_change_only_the_named_fields() -> None:
     async with one_node() as cluster:
         net = await cluster.networks.create("back")
         web = await cluster.services.create(
@@ -94,7 +94,7 @@ async def test_forms_change_what_they_name() -> None:
             await web.rollback()
 
 
-async def test_rollback_without_a_previous_spec() -> None:
+async def test_rollback_without_a_previous_spec_is_rejected() -> None:
     async with one_node() as cluster:
         web = await cluster.services.create("web", image="sleeper")
         with pytest.raises(FailedPrecondition, match="does not have a previous spec"):
@@ -133,7 +133,7 @@ async def test_progress_ends_with_the_outcome() -> None:
         assert any(str(step).startswith("rolling back update: ") for step in steps)
 
 
-async def test_force_spreads_tasks_anew() -> None:
+async def test_forced_update_redistributes_tasks() -> None:
     async with LocalSwarm(1, 2, images=IMAGES) as swarm:
         cluster = swarm.managers[0]
         nodes = await cluster.nodes.list()
@@ -151,7 +151,7 @@ async def test_force_spreads_tasks_anew() -> None:
 # -- payloads
 
 
-async def test_payloads_come_from_anywhere(tmp_path: Path) -> None:
+async def test_payloads_are_accepted_from_every_kind_of_source(tmp_path: Path) -> None:
     class Slow:
         def __init__(self, data: bytes) -> None:
             self._file = io.BytesIO(data)
@@ -184,7 +184,7 @@ async def test_payloads_come_from_anywhere(tmp_path: Path) -> None:
             await cluster.secrets.create("LARGE", b"x")
 
 
-async def test_a_secret_twice_under_one_target() -> None:
+async def test_conflicting_secret_targets_are_rejected() -> None:
     async with one_node() as cluster:
         for name in ("a", "b"):
             await cluster.secrets.create(name, name)
@@ -267,7 +267,7 @@ async def test_a_rotation_that_fails_keeps_the_old_version() -> None:
 # -- drivers
 
 
-async def test_drivers_bring_payloads_when_tasks_need_them() -> None:
+async def test_secret_drivers_supply_payloads_on_demand() -> None:
     asked: list[DriverRequest] = []
 
     async def vault(request: DriverRequest) -> bytes:
@@ -324,7 +324,7 @@ async def test_drivers_bring_payloads_when_tasks_need_them() -> None:
 # -- health
 
 
-async def test_an_update_waits_for_health_and_goes_back_without_it() -> None:
+async def test_update_waits_for_health_checks_and_rolls_back_if_they_fail() -> None:
     async def healthy(task: Any) -> bool:
         await trio.lowlevel.checkpoint()
         return "ILL=1" not in task.container.env
@@ -351,7 +351,7 @@ async def test_an_update_waits_for_health_and_goes_back_without_it() -> None:
         assert errors == {"task: non-zero exit (137): dockerexec: unhealthy container"}
 
 
-def test_the_blocking_front_door_has_all_of_it() -> None:
+def test_blocking_api_supports_updates_and_progress() -> None:
     with blocking.Cluster.init(executor=CallableExecutor(IMAGES)) as cluster:
         cluster.secrets.create("key", io.BytesIO(b"one"))
         web = cluster.services.create("web", image="reader", secrets=["key"], **QUICK)
@@ -467,7 +467,7 @@ async def reasons(cluster: Any, service: Any, after: int) -> list[str]:
     return found
 
 
-async def test_a_rule_scales_and_says_why() -> None:
+async def test_autoscaling_rule_scales_and_reports_its_reason() -> None:
     waiting = 0
 
     def by_queue(load: Load) -> object:
@@ -502,7 +502,7 @@ async def test_a_rule_scales_and_says_why() -> None:
                     pass
 
 
-async def test_what_tasks_use_on_other_nodes() -> None:
+async def test_usage_is_collected_from_tasks_on_other_nodes() -> None:
     async with LocalSwarm(1, 1, images=IMAGES) as swarm:
         cluster = swarm.managers[0]
         web = await cluster.services.create("web", image="sleeper", mode="global")
@@ -512,7 +512,7 @@ async def test_what_tasks_use_on_other_nodes() -> None:
         assert len(set(tasks.values())) == 2
 
 
-async def test_busy_processes_get_company() -> None:
+async def test_busy_service_is_scaled_up() -> None:
     async with one_node(executor=ProcessExecutor()) as cluster:
         busy = await cluster.services.create(
             "busy", command=["/bin/sh", "-c", "while :; do :; done"]

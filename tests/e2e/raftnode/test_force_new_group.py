@@ -1,4 +1,4 @@
-"""A majority is lost for good: one member's disk begins a group of its own."""
+"""After a permanent loss of quorum, one member's disk starts a new group."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def forced(swarm: Group, id: int, address: str = "new") -> RaftNode:
 
 
 @pytest.mark.virtual_time
-async def test_one_member_goes_on_alone_and_grows_again() -> None:
+async def test_forced_member_continues_alone_and_accepts_new_members() -> None:
     async with group() as swarm:
         left = await lost_majority(swarm)
         async with run_raft(forced(swarm, left)) as node:
@@ -58,7 +58,7 @@ async def test_one_member_goes_on_alone_and_grows_again() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_it_is_on_disk_and_the_lost_ones_stay_out() -> None:
+async def test_forced_group_persists_and_excludes_former_members() -> None:
     """Started again as usual it is still alone; those of the old group reach nobody."""
     async with group() as swarm:
         left = await lost_majority(swarm)
@@ -75,13 +75,13 @@ async def test_it_is_on_disk_and_the_lost_ones_stay_out() -> None:
         assert await again.propose(b"4") == 4
 
 
-async def test_a_new_group_needs_something_to_be_made_of() -> None:
+async def test_forcing_a_new_group_requires_stored_state() -> None:
     with pytest.raises(FailedPrecondition, match="this disk has no state"):
         RaftNode(Log(), MemoryStorage(), MemoryTransport({}, "a"), id=1, force_new_cluster=True)
 
 
 @pytest.mark.virtual_time
-async def test_without_room_nothing_is_begun() -> None:
+async def test_forcing_on_a_full_disk_changes_nothing() -> None:
     class Full(MemoryStorage):
         def submit(self, batch, done, *, prompt=False) -> None:
             trio.lowlevel.current_trio_token().run_sync_soon(done, DiskFull("full"))
@@ -97,7 +97,7 @@ async def test_without_room_nothing_is_begun() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_addresses_that_peers_claim_are_few(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_number_of_peer_claimed_addresses_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyswarm.raftnode.addresses.ADDRESSES_MAX", 4)
     import msgpack
 
@@ -118,7 +118,7 @@ async def test_addresses_that_peers_claim_are_few(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("context", [b"", b"\xff\xfe"])
 @pytest.mark.virtual_time
-async def test_a_member_is_not_added_where_nobody_could_reach_it(context: bytes) -> None:
+async def test_member_with_an_invalid_address_is_rejected(context: bytes) -> None:
     """Such an entry would end every member that looks at it, whenever it is started."""
     async with group() as swarm:
         leader = await swarm.leader()
@@ -131,7 +131,7 @@ async def test_a_member_is_not_added_where_nobody_could_reach_it(context: bytes)
 
 
 @pytest.mark.virtual_time
-async def test_what_is_no_command_is_refused_and_stops_nobody() -> None:
+async def test_invalid_command_is_rejected_without_blocking_the_log() -> None:
     """In a log it could not be sent or written, and all behind it would wait for ever."""
     import msgpack
 
@@ -156,7 +156,7 @@ async def test_what_is_no_command_is_refused_and_stops_nobody() -> None:
         ({"tick_seconds": 0.0}, "tick_seconds must be positive"),
     ],
 )
-async def test_settings_that_make_no_sense(settings, error) -> None:
+async def test_invalid_settings_are_rejected(settings, error) -> None:
     with pytest.raises(InvalidArgument, match=error):
         RaftNode(
             Log(),
@@ -166,7 +166,7 @@ async def test_settings_that_make_no_sense(settings, error) -> None:
         )
 
 
-async def test_a_configuration_is_for_the_member_that_is_named() -> None:
+async def test_id_argument_overrides_the_id_in_the_configuration() -> None:
     transport = MemoryTransport({}, "a")
     config = RaftConfig(id=7, heartbeat_ticks=2)
     node = RaftNode(Log(), MemoryStorage(), transport, id=1, founders={1: "a"}, config=config)

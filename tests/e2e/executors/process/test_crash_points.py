@@ -1,4 +1,4 @@
-"""Nothing is left of a task whose node was killed, wherever it was in preparing and starting it."""
+"""A node that is killed at any step of starting a task leaves nothing of the task behind."""
 
 from __future__ import annotations
 
@@ -19,11 +19,19 @@ STEPS_MIN = 15
 @pytest.mark.skipif(not can_make_namespaces(), reason="its task has mounts, which only root makes")
 @pytest.mark.parametrize(("whose", "state_dir"), [("node", True), ("node", False), ("below", True)])
 @pytest.mark.long
-def test_killed_between_any_two_steps(tmp_path: Path, whose: str, state_dir: bool) -> None:
+def test_node_killed_between_any_two_steps_leaves_nothing_behind(
+    tmp_path: Path, whose: str, state_dir: bool
+) -> None:
     temporary, own = tmp_path / "temporary", tmp_path / "own"
     temporary.mkdir()
     done = subprocess.run(
-        [sys.executable, "-m", "e2e.executor_cuts", whose, *([str(own)] if state_dir else [])],
+        [
+            sys.executable,
+            "-m",
+            "e2e.process_crash_points",
+            whose,
+            *([str(own)] if state_dir else []),
+        ],
         cwd=TESTS,
         env={**os.environ, "TMPDIR": str(temporary)},
         capture_output=True,

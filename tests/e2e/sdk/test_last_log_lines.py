@@ -1,4 +1,4 @@
-"""Outcomes and explanations show what a failed task wrote last."""
+"""Outcomes and explanations include the last log lines of a failed task."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarms import WAIT_S, one_node, until
 LAST = "RuntimeError: this function always fails"
 
 
-async def test_the_outcome_of_a_service_that_keeps_failing() -> None:
+async def test_failed_service_outcome_includes_the_last_log_lines() -> None:
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="failer", restart_delay=0.01)
         outcome = await service.wait_converged(timeout=WAIT_S, monitored=True)
@@ -19,7 +19,7 @@ async def test_the_outcome_of_a_service_that_keeps_failing() -> None:
         assert LAST in str(await cluster.explain(outcome.tasks[0]))
 
 
-async def test_the_explanation_of_a_task_that_waits_to_replace_a_failed_one() -> None:
+async def test_pending_replacement_explanation_includes_the_last_log_lines() -> None:
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="failer", restart_delay=1000)
 
@@ -31,7 +31,7 @@ async def test_the_explanation_of_a_task_that_waits_to_replace_a_failed_one() ->
         assert explanation.last_lines[-1] == LAST
 
 
-async def test_a_timeout_while_tasks_fail() -> None:
+async def test_timeout_error_includes_the_last_log_lines() -> None:
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="failer", restart_delay=1000)
 
@@ -44,7 +44,7 @@ async def test_a_timeout_while_tasks_fail() -> None:
         assert caught.value.details["last_lines"][-1] == LAST and LAST in caught.value.hint
 
 
-async def test_the_explanation_of_a_running_task_that_replaced_a_failed_one() -> None:
+async def test_running_replacement_explanation_includes_the_last_log_lines() -> None:
     starts = []
 
     async def fails_once(task) -> None:
@@ -64,7 +64,7 @@ async def test_the_explanation_of_a_running_task_that_replaced_a_failed_one() ->
         assert explanation.last_lines[-1] == "RuntimeError: no database"
 
 
-async def test_the_outcome_of_a_stack(tmp_path) -> None:
+async def test_failed_stack_outcome_includes_the_last_log_lines(tmp_path) -> None:
     file = tmp_path / "stack.yml"
     file.write_text("services: {web: {image: failer, deploy: {restart_policy: {condition: none}}}}")
     async with one_node() as cluster:

@@ -49,7 +49,7 @@ async def wait_state(cluster: Cluster, name: str, state: NodeState) -> None:
     await until(is_so)
 
 
-async def test_a_swarm_of_five() -> None:
+async def test_five_node_swarm_spreads_tasks_and_drains_a_node() -> None:
     """Spread evenly, asked through any manager; workers are told so; drained, tasks move."""
     async with local_swarm(labels={"node-4": {"disk": "ssd"}}) as swarm:
         assert [node.node.name for node in swarm.managers] == ["node-1", "node-2", "node-3"]
@@ -134,7 +134,7 @@ async def settled(swarm: LocalSwarm) -> tuple[Cluster, ...]:
             await trio.sleep(0.02)
 
 
-async def test_without_a_majority_nothing_is_promised() -> None:
+async def test_writes_fail_without_a_quorum() -> None:
     """Two of three managers are gone: a typed error with the reason, soon, and no change; reads
     that need no promise still work."""
     async with local_swarm(3, 0) as swarm:
@@ -153,7 +153,7 @@ async def test_without_a_majority_nothing_is_promised() -> None:
         assert [service.name for service in await last.services.list()] == ["web"]
 
 
-async def test_a_partition_and_its_end() -> None:
+async def test_partitioned_leader_is_replaced_and_catches_up_after_healing() -> None:
     """A leader that is cut off promises nothing; the others go on; healed, all agree."""
     async with local_swarm(3, 0) as swarm:
         old = await swarm.leader()
@@ -167,7 +167,7 @@ async def test_a_partition_and_its_end() -> None:
         assert not await others[1].check()
 
 
-async def test_handing_leadership_over() -> None:
+async def test_leadership_can_be_transferred() -> None:
     """What a leader does that cannot keep time: another one leads, and nothing else changes."""
     async with local_swarm(3, 0) as swarm:
         old = await swarm.leader()
@@ -180,7 +180,7 @@ async def test_handing_leadership_over() -> None:
         await old.services.create("web", image="sleeper", replicas=0)
 
 
-async def test_promoting_and_demoting() -> None:
+async def test_nodes_are_promoted_and_demoted() -> None:
     """A worker gets a seat and a vote; a manager gives up its own, the leader too."""
     async with local_swarm(1, 2) as swarm:
         first = swarm.managers[0]
@@ -204,7 +204,7 @@ async def test_promoting_and_demoting() -> None:
             await first.services.list()
 
 
-async def test_leaving_and_removing() -> None:
+async def test_nodes_leave_and_are_removed() -> None:
     """A worker says goodbye and is down at once; removed, it is gone; a manager leaves by force."""
     async with local_swarm(3, 2) as swarm:
         leader = await swarm.leader()
@@ -283,7 +283,7 @@ async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
     assert not any(b"hunter2" in path.read_bytes() for path in files)
 
 
-async def test_own_threads() -> None:
+async def test_each_node_runs_in_its_own_thread() -> None:
     """Every node in a loop and thread of its own, over the same network."""
     raft = RaftConfig(id=1, election_timeout_ticks=20)
     async with local_swarm(
@@ -301,7 +301,7 @@ async def test_own_threads() -> None:
         await converged(await successor.services.get("web"))
 
 
-async def test_a_crash_takes_its_own_processes_along() -> None:
+async def test_node_crash_kills_only_its_own_processes() -> None:
     """Real processes: those of the node that crashed are gone, all others go on."""
     async with local_swarm(1, 2, executor="process") as swarm:
         leader = swarm.managers[0]
@@ -314,7 +314,7 @@ async def test_a_crash_takes_its_own_processes_along() -> None:
     assert not any(path.exists() for path in pids.values())
 
 
-async def test_names_of_a_local_swarm() -> None:
+async def test_local_swarm_validates_and_resolves_node_names() -> None:
     with pytest.raises(InvalidArgument, match="at least one manager"):
         LocalSwarm(0)
     with pytest.raises(InvalidArgument, match="executor must be"):

@@ -77,7 +77,7 @@ async def said(cluster: Cluster, image: str, port: int, **more: Any) -> list[str
     return [str(line) async for line in task.logs()]
 
 
-async def test_a_task_finds_another_by_what_it_was_given() -> None:
+async def test_task_finds_another_service_by_name() -> None:
     async with with_db("127.0.0.61") as (cluster, name, port):
         assert await said(cluster, "by-files", port) == [name]
         if can_make_namespaces():

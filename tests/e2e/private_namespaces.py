@@ -1,4 +1,4 @@
-"""A test run's own part of its host, so that a test may ask what is there and mean its own.
+"""Gives a test run its own namespaces, so that it sees only its own resources.
 
 A process that takes leave of its host's mounts keeps those that are there, and is told of no more:
 not of those of a container engine beside it. What it mounts itself, or what the namespaces of its

@@ -1,4 +1,4 @@
-"""Tasks find each other by name between hosts: network namespaces with a cable between them."""
+"""Service discovery between hosts, simulated by connected network namespaces."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ trio.run(main, *sys.argv[1:])
 """
 
 
-def test_a_name_leads_to_a_task_of_another_host(tmp_path: Path) -> None:
+def test_name_resolves_to_a_task_on_another_host(tmp_path: Path) -> None:
     with hosts() as (first, second):
         manager = subprocess.Popen(
             on(first, NODE, str(tmp_path)),

@@ -1,4 +1,4 @@
-"""Nodes whose addresses change: workers come along, managers are told what to do."""
+"""Nodes whose addresses change: workers follow, and managers report what to do."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def test_a_worker_comes_back_at_another_address(tmp_path: Path) -> None:
             assert line.startswith("hello from web.1.")
 
 
-async def test_a_manager_at_another_address_is_told_what_to_do(tmp_path: Path) -> None:
+async def test_manager_at_a_new_address_raises_manager_moved(tmp_path: Path) -> None:
     async with Cluster.init(
         state_dir=tmp_path, listen_addr="127.0.0.2:0", executor=executor()
     ) as founder:
@@ -72,7 +72,7 @@ async def test_a_manager_at_another_address_is_told_what_to_do(tmp_path: Path) -
         assert (await founder.status()).managers[0].addr == founder.addr
 
 
-async def test_a_host_that_lost_its_address(
+async def test_lost_host_address_moves_a_worker_and_warns_on_a_manager(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A worker goes along; a manager stays where its log says, and says what to do."""

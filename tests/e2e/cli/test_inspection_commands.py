@@ -1,4 +1,4 @@
-"""``pyswarm status, ls, ps, logs, explain, whatif, check``: on a daemon's two sockets alike."""
+"""``pyswarm status, ls, ps, logs, explain, whatif, check`` on both sockets of a daemon."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def run(line: str, **env: str) -> Result:
 
 
 @pytest.mark.parametrize("socket", ["control.sock", "docker.sock"])
-def test_a_swarm_is_asked(folder: Path, socket: str, tmp_path: Path) -> None:
+def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_path: Path) -> None:
     def say(line: str) -> Any:
         done = run(f"--on unix://{folder}/{socket} {line}")
         assert done.exit_code == 0, (line, done.output, done.exception)
@@ -93,7 +93,7 @@ def test_a_node_that_runs_processes_explains_an_unknown_image(folder: Path) -> N
         assert words in done.stderr
 
 
-def test_a_failed_health_check_is_quoted_to_people_alone(folder: Path) -> None:
+def test_health_check_output_is_shown_in_explanations_but_not_in_docker_ps(folder: Path) -> None:
     why = "its health check failed 2 times: exit code 7: no $HOME"
     check = {"test": "echo 'no $HOME'; exit 7", "interval": "20ms", "retries": 2}
 
@@ -123,7 +123,7 @@ def test_a_failed_health_check_is_quoted_to_people_alone(folder: Path) -> None:
     trio.run(see)
 
 
-def test_the_example_tells_what_a_lost_node_would_mean(folder: Path) -> None:
+def test_example_reports_the_effect_of_losing_a_node(folder: Path) -> None:
     example = Path(__file__).parents[3] / "examples" / "existing_swarm.py"
     command = [sys.executable, str(example), f"unix://{folder}/docker.sock"]
     done = subprocess.run(command, capture_output=True, text=True)
@@ -131,7 +131,7 @@ def test_the_example_tells_what_a_lost_node_would_mean(folder: Path) -> None:
     assert "without node-1: 0 tasks would move, 3 would find no node" in done.stdout
 
 
-def test_what_is_typed_comes_before_the_environment(folder: Path) -> None:
+def test_command_line_options_override_environment_variables(folder: Path) -> None:
     good = f"unix://{folder}/control.sock"
     assert run("ls", PYSWARM_CONTROL=good).exit_code == 0
     assert run(f"--on {good} ls", PYSWARM_CONTROL="/nowhere").exit_code == 0
@@ -149,6 +149,6 @@ def test_what_is_typed_comes_before_the_environment(folder: Path) -> None:
         ("--on x whatif --scale web", "--scale takes SERVICE=N"),
     ],
 )
-def test_wrong_usage(line: str, said: str) -> None:
+def test_usage_errors_exit_with_code_2(line: str, said: str) -> None:
     done = run(line, PYSWARM_CONTROL="", PYSWARM_ON="")
     assert (done.exit_code, said in done.output) == (2, True)

@@ -1,9 +1,9 @@
-"""A node of processes, killed between every two steps of preparing and starting a task.
+"""Kills a process node between every two steps of preparing and starting a task.
 
-``python -m e2e.executor_cuts node|below [DIRECTORY]`` runs nodes until one of them comes through:
-the N-th is killed at the N-th step of its own, or of the processes that it starts. A step is what
-Python tells an audit hook: a file, a directory, a process, a system call. After each, all that it
-had started must end by itself, and the next node must leave nothing behind.
+``python -m e2e.process_crash_points node|below [DIRECTORY]`` runs nodes until one of them comes
+through: the N-th is killed at the N-th step of its own, or of the processes that it starts. A step
+is what Python tells an audit hook: a file, a directory, a process, a system call. After each, all
+that it had started must end by itself, and the next node must leave nothing behind.
 
 It prints how many steps there were, or raises what was left.
 """
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import trio
 
-from e2e.apart import groups_of, mounted, take_leave
+from e2e.private_namespaces import groups_of, mounted, take_leave
 from pyswarm.agent import TaskContext, task_context
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors import ProcessExecutor

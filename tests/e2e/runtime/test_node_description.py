@@ -1,4 +1,4 @@
-"""What a node says of itself, and says again when it has changed."""
+"""A node reports its description, and reports it again when it changes."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ def test_secrets_are_rotated(cli: Cli) -> None:
     cli("n2", "secret rm pw_v2")
 
 
-def test_labels_say_where_a_service_runs(cli: Cli) -> None:
+def test_node_labels_constrain_placement(cli: Cli) -> None:
     line = "service create -d --name east --replicas 2 --constraint node.labels.region==east"
     cli("n2", f"{line} busybox sleep 100000")
     waits = "scheduling constraints not satisfied on 2 nodes"
@@ -92,7 +92,7 @@ def test_labels_say_where_a_service_runs(cli: Cli) -> None:
     cli("n2", "service rm east all")
 
 
-def test_a_reader_of_logs_goes_away(cli: Cli) -> None:
+def test_log_reader_can_disconnect_without_affecting_others(cli: Cli) -> None:
     cli("n2", f"service create -d --name talk {WORKER} busybox sh -c 'echo hi; sleep 100000'")
     cli.until("n2", "service logs --raw talk", lambda text: text == "hi")
     reader = cli.start("n2", "service", "logs", "-f", "--raw", "talk")
@@ -105,7 +105,7 @@ def test_a_reader_of_logs_goes_away(cli: Cli) -> None:
     cli("n2", "service rm talk")
 
 
-def test_a_token_that_was_rotated_opens_no_door(cli: Cli) -> None:
+def test_rotated_join_token_is_rejected(cli: Cli) -> None:
     old = cli("n2", "swarm join-token -q worker")
     new = cli("n2", "swarm join-token -q --rotate worker")
     cli("n3", "swarm leave")

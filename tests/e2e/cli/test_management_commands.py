@@ -184,7 +184,7 @@ async def test_an_operator_lists_and_releases_a_lock(tmp_path: Path) -> None:
         assert "nobody holds" in (await run("lock release migrate", 1)).stderr
 
 
-async def test_stacks_objects_and_events(tmp_path: Path) -> None:
+async def test_stack_object_and_event_commands(tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     async with daemons("pyswarm"):
         await run("swarm init")
@@ -225,7 +225,7 @@ def first_event(options: str) -> str:
     return output.getvalue()
 
 
-async def test_a_state_directory_leads_to_a_socket_elsewhere(tmp_path: Path) -> None:
+async def test_commands_find_a_custom_socket_through_the_state_directory(tmp_path: Path) -> None:
     host = HostConfig(state_dir="state", executor=CallableExecutor, network=MemoryNetwork())
     config = DaemonConfig(host=host, control=tmp_path / "elsewhere.sock")
     async with trio.open_nursery() as nursery:
@@ -255,7 +255,7 @@ async def test_a_locked_manager_is_unlocked() -> None:
         ("stack config -c missing.yml", 1, "invalid_argument"),
     ],
 )
-async def test_errors_are_json_too(line: str, code: int, kind: str) -> None:
+async def test_errors_are_printed_as_json_when_requested(line: str, code: int, kind: str) -> None:
     done = await run(f"{line} --json", code)
     assert (done.stdout, json.loads(done.stderr)["error"]["code"]) == ("", kind)
 

@@ -49,7 +49,7 @@ def check_lines(expected: list[str], output: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
-def test_from_nothing_to_three_nodes_and_back(tmp_path: Path, monkeypatch) -> None:
+def test_documented_commands_print_the_documented_output(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

@@ -1,4 +1,4 @@
-"""The conformance kit finds what is wrong with an executor."""
+"""The executor conformance checks detect faulty executors."""
 
 from __future__ import annotations
 
@@ -82,7 +82,9 @@ BROKEN = {
 
 
 @pytest.mark.parametrize(("broken", "check"), BROKEN.items(), ids=list(BROKEN.values()))
-async def test_it_finds(broken: type[CallableExecutor], check: str) -> None:
+async def test_conformance_checks_detect_faulty_function_executors(
+    broken: type[CallableExecutor], check: str
+) -> None:
     spells = CallableBehaviours()
     images = spells.images()
     (one,) = [c for c in EXECUTOR_CHECKS if check_name(c) == check]
@@ -132,13 +134,15 @@ BROKEN_PROGRAMS = [
 
 
 @pytest.mark.parametrize(("broken", "check"), BROKEN_PROGRAMS)
-async def test_it_finds_with_programs(broken: type[ProcessExecutor], check: str) -> None:
+async def test_conformance_checks_detect_faulty_process_executors(
+    broken: type[ProcessExecutor], check: str
+) -> None:
     (one,) = [c for c in PROGRAM_CHECKS if check_name(c) == check]
     with pytest.raises((AssertionError, TaskFailed, TemporaryFailure)):
         await run_check(one, broken, ShellBehaviours())
 
 
-async def test_all_at_once_names_the_check_that_failed() -> None:
+async def test_running_all_checks_names_the_one_that_failed() -> None:
     spells = CallableBehaviours()
     images = spells.images()
     checks = spells.checks()
