@@ -21,7 +21,7 @@ from pyswarm.model.limits import truncated
 from pyswarm.node.plugins import ADMISSION, missing_plugins, plugin_name
 from pyswarm.store import Reader, Transaction
 
-ERROR_CHARACTERS_MAX = 500  # of an unexpected exception, in the error that the caller gets
+ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error
 
 
 @exported_by("pyswarm")

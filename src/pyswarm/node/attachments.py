@@ -85,7 +85,7 @@ def _create(
 
 
 def _check_address(view: Reader, network: Network, text: str) -> None:
-    """Refuse a fixed address for which the allocator would wait without end."""
+    """Reject a fixed address for which the allocator would wait forever."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -97,8 +97,9 @@ class Calls:
         self._out.send(leader.node_id, leader.addr, message(self._next))
 
     def is_duplicate(self, node_id: str, number: int) -> bool:
-        """Note another node's request, and return whether the network has delivered it before. A
-        refusal of the copy could overtake the answer to the original, which may be applied."""
+        """Record another node's request, and return whether the network has delivered it before. A
+        duplicate must be ignored, since its rejection could overtake the answer to the original,
+        which may be applied."""
         if (node_id, number) in self._served:
             return True
         self._served[node_id, number] = None

@@ -67,8 +67,8 @@ class Times:
     writes: Durations = attrs.field(factory=_long)
     """Requests to the swarm, from the call on this manager until they are carried out."""
     reads: Durations = attrs.field(factory=_long)
-    """Reads that had to wait until this manager knew the latest state. The others take a few
-    microseconds, and measuring them would add a seventh to that."""
+    """Reads that had to wait until this manager knew the latest state. Other reads take a few
+    microseconds, and measuring them would slow them down by about 14%."""
 
     def note(self, change: Change) -> None:
         """Count a task that the leader has just seen running."""

@@ -1,7 +1,7 @@
 """Explanations of why a task was placed on its node, or on none, from the settled store.
 
-Each question gets a new scheduler, built from the store alone. So any manager can answer, and all
-with the same strategy and filters give the same answer at the same version.
+Each query gets a new scheduler, built from the store alone. So any manager can answer, and all
+managers with the same strategy and filters give the same answer at the same version.
 """
 
 from __future__ import annotations
@@ -30,16 +30,18 @@ EXPLAINED_MAX = 100  # the most tasks of a service that are explained; the other
 def explain_task(
     view: Reader, task: Task, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
 ) -> Explanation:
-    """Explain one task. For a waiting task, the answer has Swarm's message and what each node
-    lacks; for one with a node, how the nodes rank for it at cluster time ``now`` (0: as of all
-    known failures)."""
+    """Explain one task. For a pending task, the result has Swarm's message and what each node
+    lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (0 counts
+    all known failures)."""
     if _is_new(task):
-        return _unaddressed(Allocator.rebuild(view, 0.0), view, task)
+        return _missing_address(Allocator.rebuild(view, 0.0), view, task)
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
-    return _noted(explainer, view, task, now, last_failures(view.tasks_of_service(task.service_id)))
+    return _explain_with_notes(
+        explainer, view, task, now, last_failures(view.tasks_of_service(task.service_id))
+    )
 
 
-def _noted(
+def _explain_with_notes(
     explainer: Explainer,
     view: Reader,
     task: Task,
@@ -52,10 +54,10 @@ def _noted(
     own = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
     why = "" if task.state in FAILED else failures.get(place_of(task), "")
     notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
-    return attrs.evolve(found, note="; ".join(notes), lacks=_lacks(view, task))
+    return attrs.evolve(found, note="; ".join(notes), lacks=_attachment_problem(view, task))
 
 
-def _unaddressed(allocator: Allocator, view: Reader, task: Task) -> Explanation:
+def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
     """Return the address or port that a task waits for before it can be scheduled."""
     error = allocator.obstacle(view, task)
     reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
@@ -74,9 +76,9 @@ def explain_service(
     del tasks[EXPLAINED_MAX:]
     allocator = Allocator.rebuild(view, 0.0) if any(map(_is_new, tasks)) else None
     return Explanations(
-        _unaddressed(allocator, view, task)
+        _missing_address(allocator, view, task)
         if allocator is not None and _is_new(task)
-        else _noted(explainer, view, task, now, failures)
+        else _explain_with_notes(explainer, view, task, now, failures)
         for task in tasks
     )
 
@@ -85,7 +87,7 @@ def _is_unfinished_job(task: Task) -> bool:
     return task.desired_state is TaskState.COMPLETE and task.state <= TaskState.RUNNING
 
 
-def _lacks(view: Reader, task: Task) -> str:
+def _attachment_problem(view: Reader, task: Task) -> str:
     """Return why a task has no addresses in its service's networks on its node, or ""."""
     if (network := unattached_network(view, task)) is not None:
         return f"its node has no address on network {network.spec.name}, whose subnet is full"

@@ -51,8 +51,8 @@ class Call:
 
 @frozen
 class CallBatch:
-    """Calls that waited together: the node takes all of them before it decides, so they share a
-    turn, or a read index."""
+    """Calls that were queued together. The node handles all of them before it decides, so that they
+    share a turn or a read index."""
 
     calls: tuple[Call, ...]
 

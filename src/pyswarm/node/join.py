@@ -10,8 +10,8 @@ from pyswarm.node.messages import JoinRequest
 REMOVED_CODE = "permission_denied"  # a manager's error code for a session of a removed node
 
 REMOVED_AFTER_S = 10.0
-"""A node is considered removed once leaders have not known it for this long. A deposed leader steps
-down far sooner."""
+"""A node considers itself removed once leaders have rejected it as unknown for this long. A deposed
+leader steps down much sooner."""
 
 JOINED_AND_REMOVED = "Permission denied: this node has joined before, and was removed from swarm"
 """The error for a removed node that repeats its join under the same request id."""

@@ -26,11 +26,12 @@ if TYPE_CHECKING:
     from pyswarm.node.context import Context
 
 HELD_SHARE = 0.9
-"""The holder gives up this share of the ``ttl`` after it sent its last successful renewal. The rest
-is the margin for clock drift, and for cancelling the block."""
+"""The fraction of the ``ttl`` after which the holder gives up, counted from when it sent its last
+successful renewal. The rest is a margin for clock drift and for cancelling the block."""
 
 RENEW_SHARE = 0.25
-"""A lease is renewed after this share of its ``ttl``, which leaves most of it for an election."""
+"""The fraction of the ``ttl`` after which a lease is renewed. Most of it remains for an
+election."""
 
 TTL_MIN_S = 0.5
 """A shorter lease would be lost whenever a disk sync or a garbage collection is slow."""
@@ -144,9 +145,9 @@ def _has_room(holders: list[Lock], lock: Lock) -> bool:
 
 
 def _granted(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
-    # The version makes the token grow from turn to turn. Cluster time, in microseconds, keeps it
-    # growing after a restore from a backup, which takes the versions back. Several grants in one
-    # turn count on from there.
+    # The version makes the token increase from turn to turn. Cluster time, in microseconds, keeps
+    # it increasing after a restore from a backup, which lowers the version. Further grants in the
+    # same turn increment it.
     token = int(tx.now * 1_000_000) + tx.version
     return replace(lock, token=max([token, *(one.token + 1 for one in earlier)]))
 

@@ -17,7 +17,7 @@ from pyswarm.model.states import TaskState
 from pyswarm.store import Reader
 from pyswarm.store.indexes import NAMED_KINDS
 
-MATCHES_SHOWN = 10  # of the objects that an ambiguous reference may mean
+MATCHES_SHOWN = 10  # the number of matches that the error for an ambiguous reference lists
 
 
 def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any:
@@ -103,15 +103,15 @@ def _candidates(
         return reader.tasks_of_service(service.id)
     if kind == "task" and len(wanted.get("node", ())) == 1:
         node = find(reader, "node", str(wanted["node"][0]), self_id=self_id)
-        return _of_services(reader.tasks_of_node(node.id))
+        return _without_attachments(reader.tasks_of_node(node.id))
     if kind == "task":
-        return _of_services(reader.tasks())
+        return _without_attachments(reader.tasks())
     if kind == "secret":
         return [secret for secret in reader.all(kind) if not secret.internal]
     return reader.all(kind)
 
 
-def _of_services(tasks: Iterable[Any]) -> list[Any]:
+def _without_attachments(tasks: Iterable[Any]) -> list[Any]:
     """Leave out the network attachments of stand-alone containers, as Docker's lists do."""
     return [task for task in tasks if task.spec.attachment is None]
 
@@ -142,7 +142,7 @@ def _mode(service: Any, value: str) -> bool:
     return MODE_WORDS[type(service.spec.mode)] == value
 
 
-def _desired(task: Any, value: str) -> bool:
+def _matches_desired_state(task: Any, value: str) -> bool:
     """Return whether a task meets Docker's filter: ``running`` and ``accepted`` mean tasks that
     should run, ``shutdown`` all others."""
     wanted = bool(task.desired_state <= TaskState.COMPLETE)
@@ -162,7 +162,7 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("task", "node"): lambda task, value: task.node_id == value,
     ("task", "slot"): lambda task, value: str(task.slot) == value,
     ("task", "state"): lambda task, value: str(task.state) == value,
-    ("task", "desired_state"): _desired,
+    ("task", "desired_state"): _matches_desired_state,
     ("node", "role"): lambda node, value: str(node.role) == value,
     ("node", "membership"): lambda node, value: str(node.spec.membership) == value,
     ("node", "availability"): lambda node, value: str(node.spec.availability) == value,

@@ -43,7 +43,7 @@ from pyswarm.orchestrator.orphan import orphan_tasks
 from pyswarm.store import Reader, Transaction
 
 REVOKED_FOR_S = 7 * 24 * 3600.0
-"""How long a removed node's certificate stays on the list after it expired."""
+"""How long a removed node's certificate stays on the revocation list after it has expired."""
 
 OUTAGE_PERIODS = 6
 """The heartbeat periods for which a node keeps its tasks during an outage of its executor: by
@@ -60,7 +60,7 @@ def join_node(tx: Transaction, request: JoinNode, context: Context) -> Node:
     """Create a node. Its role depends only on the token."""
     role = role_of(tx, request.token)
     if role is Role.MANAGER:
-        _check_reads(tx, request.description)
+        _check_format(tx, request.description)
     node = Node(
         id=request.node_id or free_id(tx, "node", context.rng),
         spec=NodeSpec(desired_role=role, availability=request.availability),
@@ -89,7 +89,7 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     if node.wants_seat and demotes:
         _check_demotion(tx)
     if not node.wants_seat and not demotes:
-        _check_reads(tx, node.description)
+        _check_format(tx, node.description)
     written: Node = tx.update(
         replace(node, spec=request.spec, left_seat=node.left_seat and not demotes),
         Reason("update-node", (node.hostname,)),
@@ -98,8 +98,8 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     return written
 
 
-def _check_reads(reader: Reader, description: NodeDescription | None) -> None:
-    """Refuse a manager that cannot read everything that may be in the log."""
+def _check_format(reader: Reader, description: NodeDescription | None) -> None:
+    """Reject a new manager that cannot read every format that may be in the log."""
     known, needed = format_of(description), reader.swarm.format
     if known < needed:
         raise FailedPrecondition(
@@ -111,7 +111,7 @@ def _check_reads(reader: Reader, description: NodeDescription | None) -> None:
 
 def _check_demotion(reader: Reader) -> None:
     managers = (other for other in reader.nodes() if other.wants_seat)
-    if len(list(islice(managers, 2))) == 1:  # managers are among the oldest nodes: quickly found
+    if len(list(islice(managers, 2))) == 1:  # fast, since managers are among the oldest nodes
         raise FailedPrecondition("attempting to demote the last manager of the swarm")
 
 

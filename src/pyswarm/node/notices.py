@@ -18,8 +18,8 @@ HOLD_S = 0.002
 counts as back to back."""
 
 FORWARDED_S = 1.0
-"""For this long after a forwarded request, a local one holds no notice: there are several
-callers."""
+"""For this long after a forwarded request, local requests do not delay notices, because there are
+several callers."""
 
 
 class CommitNotices:

@@ -39,8 +39,8 @@ Update = tuple[str, Any]
 """
 
 BOOKMARK_EVERY = 100
-"""A cursor reports its position after this many log entries about other things. Otherwise the
-position of an idle watch would drop out of the history, although it has missed nothing."""
+"""A cursor reports its position after this many unrelated log entries. Otherwise the position of an
+idle watch would drop out of the history, although it has missed nothing."""
 
 _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 

@@ -38,7 +38,7 @@ from pyswarm.store.indexes import OWNABLE_KINDS
 if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler
     from pyswarm.node.context import Context
 
-RESERVED_PREFIX = "pyswarm."  # of the kinds that pyswarm itself stores as resources
+RESERVED_PREFIX = "pyswarm."  # the prefix of the kinds that pyswarm itself stores as resources
 _KIND = re.compile(r"\w[\w.-]{0,63}")
 
 

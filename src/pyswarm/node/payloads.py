@@ -59,7 +59,7 @@ def _create(
     made = cls(id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of)
     try:
         written: Secret | Config = tx.create(made, Reason(f"create-{kind}", (spec.name,)))
-    except AlreadyExists:  # the name: the id is free
+    except AlreadyExists:  # the conflict is in the name, since the id is new
         raise already_exists_error(kind, spec.name) from None
     return written
 
@@ -101,7 +101,7 @@ def _renamed(
     if version.version_of.lower() != name.lower():
         raise InvalidArgument("only updates to Labels are allowed")
     holder = tx.by_name(kind, name)
-    if holder is not None:  # names are always unique, so the holder has none in between
+    if holder is not None:  # names must stay unique, so the holder's name is cleared first
         tx.update(replace(holder, spec=replace(holder.spec, name="")), because)
     spec: Any = replace(version.spec, name=name)
     written: Secret | Config = tx.update(replace(version, spec=spec, version_of=""), because)

@@ -90,7 +90,8 @@ class Reconcilers:
         return view
 
     def _hide(self, tx: Transaction, reconciler: object) -> Callable[[Any], bool]:
-        """Hide from a reconciler what is set aside; return the test for hidden objects."""
+        """Hide the objects that are set aside from a reconciler. Return the predicate for hidden
+        objects."""
         must_see = getattr(reconciler, "must_see", lambda _: False)
 
         def hides(obj: Any) -> bool:
@@ -151,7 +152,7 @@ class Reconcilers:
         for _ in range(ROUNDS_MAX):
             before = mark
             for place, member in enumerate(self._members):
-                if member.seen != since or mark != until:  # most have missed the same changes
+                if member.seen != since or mark != until:  # most reconcilers need the same changes
                     since, until = member.seen, mark
                     changed = tx.changes_since(since)
                     if not (changed or is_due):

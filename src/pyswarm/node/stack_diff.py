@@ -131,7 +131,8 @@ def changes_of(
 def _as_admitted(
     store: Reader, steps: Iterable[Step], found: WhatIf, services: dict[str, Service]
 ) -> Iterator[Step]:
-    """Yield the steps with the specs that admission made of them, unless nothing would change."""
+    """Yield the steps with their specs as changed by admission. Steps that would change nothing are
+    left out."""
     networks = {one.id: one.new for one in found.changes if isinstance(one.new, Network)}
     for step in steps:
         if not isinstance(step, UpdateService):
@@ -150,7 +151,11 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
     old: Any = store.by_name(kind, name)
     fields: Iterable[Difference] = ()
     if isinstance(step, UpdateService) and step.spec is not None:
-        fields = _without_echo(differences(_named(store, old.spec), _named(store, step.spec)))
+        fields = _without_image_label(
+            differences(
+                _with_readable_names(store, old.spec), _with_readable_names(store, step.spec)
+            )
+        )
     elif isinstance(step, UpdateSecret | UpdateConfig_):
         fields = differences(old.spec.labels, step.labels, "labels")
     if kind != "service":
@@ -176,7 +181,7 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
     )
 
 
-def _without_echo(fields: Iterable[Difference]) -> list[Difference]:
+def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
     """Leave out the label with the image's name in the file, if the image itself differs."""
     found = list(fields)
     is_new_image = any(one.field == "image" for one in found)
@@ -188,7 +193,7 @@ def _where(store: Reader, task: Task) -> str:
     return node.hostname or node.id if node is not None else "no node yet"
 
 
-def _named(store: Reader, spec: Any) -> Any:
+def _with_readable_names(store: Reader, spec: Any) -> Any:
     """Return the spec with networks by name, and the current names of secrets and configs."""
     spec = with_networks(spec, lambda id: store.name_of("network", id) or id)
     return attrs.evolve(spec, task=with_names(spec.task, store.name_of))

@@ -57,12 +57,12 @@ def inverse(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     return tuple(
         back
         for step in steps
-        if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_old(view, step, gone))
+        if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_superseded(view, step, gone))
         for back in _inverse(view, step)
     )
 
 
-def _is_old(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[str]) -> bool:
+def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[str]) -> bool:
     """Return whether another version of the removed secret or config stays."""
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
@@ -80,11 +80,11 @@ def _inverse(view: Reader, step: Step) -> Iterator[Step]:
     elif isinstance(step, UpdateService):
         service = view.service(step.service_id)
         if service is not None:
-            yield UpdateService(service.id, 0, _unlinked(view, service.spec))
+            yield UpdateService(service.id, 0, _with_network_names(view, service.spec))
     elif isinstance(step, RemoveService):
         service = view.service(step.service_id)
         if service is not None:
-            yield CreateService(_unlinked(view, service.spec))
+            yield CreateService(_with_network_names(view, service.spec))
     elif isinstance(step, RemoveNetwork):
         if (network := view.network(step.id)) is not None:
             yield CreateNetwork(network.spec)
@@ -99,7 +99,7 @@ def _inverse(view: Reader, step: Step) -> Iterator[Step]:
         yield REMOVALS[step.__class__](made.spec.name)
 
 
-def _unlinked(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+def _with_network_names(view: Reader, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with its networks by name, because a recreated network has another id."""
     return with_networks(spec, lambda id: view.name_of("network", id) or id)
 
@@ -146,8 +146,8 @@ def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
 
 
 def rest_of(view: Reader, request: Together) -> Together:
-    """Return the request that removes what ``request`` had to leave: the networks of removed
-    services, which their tasks still used."""
+    """Return the request that removes the networks which ``request`` could not remove, because
+    tasks of the removed services still used them."""
     specs = [one.spec for one in request.back if isinstance(one, CreateService)]
     used = used_by(view, ())
     found = {
@@ -173,7 +173,9 @@ def _changed_since(services: Iterable[Service], way: UndoPlan | None) -> list[Se
     return [
         one
         for one in services
-        if one.spec_written > since and _is_changed(one) and not _is_back(one, before.get(one.id))
+        if one.spec_written > since
+        and _is_changed(one)
+        and not _was_rolled_back(one, before.get(one.id))
     ]
 
 
@@ -187,7 +189,7 @@ def _is_changed(service: Service) -> bool:
     return old != new
 
 
-def _is_back(service: Service, before: ServiceSpec | None) -> bool:
+def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
     """Return whether the service has its spec from before the deployment again, after an automatic
     rollback."""
     if before is None:
@@ -220,7 +222,7 @@ def _service_step(view: Reader, step: Step) -> Iterator[Step]:
         if service is not None:
             yield RemoveService(service.id)
     elif isinstance(step, CreateService | UpdateService) and step.spec is not None:
-        spec = _linked(view, step.spec)
+        spec = _with_current_ids(view, step.spec)
         service = view.by_name("service", spec.name)
         if service is None:
             yield CreateService(spec)
@@ -232,7 +234,7 @@ def _service_step(view: Reader, step: Step) -> Iterator[Step]:
             yield UpdateService(service.id, service.version, spec)
 
 
-def _linked(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+def _with_current_ids(view: Reader, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with the ids of networks, and without the ids of deleted secrets and configs:
     the same request creates these again, under their names."""
 

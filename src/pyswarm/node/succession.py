@@ -43,7 +43,8 @@ class Succession:
         return self.missing != before
 
     def check(self, body: object) -> None:
-        """Raise ``Unavailable``, which callers retry, if a successor can soon admit ``body``."""
+        """Raise ``Unavailable``, which callers retry, if ``body`` should wait for a new leader that
+        can admit it."""
         lacking = [name for name in self.missing if name.startswith(ADMISSION)]
         if lacking and isinstance(body, _ADMITTED) and self._candidates():
             raise Unavailable(

@@ -17,13 +17,13 @@ from pyswarm.runtime.node_disk import Disk
 RECORD = "committed"
 
 SAVE_EVERY_S = 1.0
-"""Each save is a sync of its own. A manager that is killed forgets at most this much."""
+"""Each save costs an extra sync. The hint of a manager that is killed is at most this old."""
 
 REPLAY_POLL_S = 0.01
 
 
 def restore_commit_hint(machine: NodeMachine, disk: Disk) -> None:
-    """Tell a node that has not started yet what its last run knew to be committed."""
+    """Give a node that has not started yet the commit position that its last run saved."""
     if machine.manager is not None and (data := disk.directory.state.load(RECORD)) is not None:
         machine.manager.replica.restore_committed(*msgpack.unpackb(data)[:3])
 
@@ -55,7 +55,8 @@ async def keep_commit_hint(node: RunningNode, disk: Disk) -> None:
 
 
 async def wait_replayed(node: RunningNode) -> None:
-    """Wait until the store has everything that this manager can know without the others."""
+    """Wait until the store contains every entry that this manager knows to be committed without
+    contacting the others."""
     while (manager := node.machine.manager) is not None and node.halted is None:
         replica = manager.replica
         is_alone = replica.configuration.voters == (replica.id,) and not manager.disk_error

@@ -25,7 +25,8 @@ def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
         filters = [as_filter(one) for one in options.pop("filters", ())]
         options["make_scheduler"] = scheduler_maker(strategy, filters)
         names += [FILTER + plugin_name(one) for one in filters]
-        if type(strategy) not in map(type, STRATEGIES.values()):  # every manager has those
+        # Every manager has the built-in strategies.
+        if type(strategy) not in map(type, STRATEGIES.values()):
             names.append(STRATEGY + plugin_name(strategy))
     return options | {"plugins": tuple(sorted(set(names)))}
 
@@ -43,6 +44,7 @@ def check_storage(storage: object, state_dir: object) -> None:
 
 
 def check_has_state(state: object) -> None:
-    """Raise ``InvalidArgument`` if a node is to be restarted from nowhere."""
+    """Raise ``InvalidArgument`` if a node is to be restarted without a state directory or
+    storage."""
     if state is None:
         raise InvalidArgument("restarting a node needs its state_dir or its storage")

@@ -30,11 +30,11 @@ def founded_by(swarm: Swarm, description: NodeDescription) -> Swarm:
     root = swarm.root_ca
     root = attrs.evolve(
         root,
-        worker_token=_demanding(root.worker_token),
-        manager_token=_demanding(root.manager_token),
+        worker_token=_require_fips(root.worker_token),
+        manager_token=_require_fips(root.manager_token),
     )
     return attrs.evolve(swarm, fips=True, root_ca=root)
 
 
-def _demanding(token: str) -> str:
+def _require_fips(token: str) -> str:
     return str(attrs.evolve(JoinToken.parse(token), form="2-1"))

@@ -1,8 +1,9 @@
 """Calls custom IPAM drivers on the leader, outside its turns.
 
-The store says what is due: a network with a custom driver and no subnets needs ``allocate``, and an
-entry in ``Swarm.subnet_releases`` needs ``release``. Each result returns as a request. A call is
-repeated until its request is committed, so neither a crash nor a change of leader leaks a subnet.
+The pending calls are derived from the store: a network with a custom driver and no subnets needs
+``allocate``, and an entry in ``Swarm.subnet_releases`` needs ``release``. Each result returns as a
+request. A call is repeated until its request is committed, so neither a crash nor a change of
+leader leaks a subnet.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from pyswarm.orchestrator.address_usage import DEFAULT_IPAM, awaits_subnets
 from pyswarm.runtime.node import RunningNode
 
 CALL_SECONDS_MAX = 15.0
-"""Below the timeout of a request, so that ``networks.create`` can report a driver that hangs."""
+"""This is shorter than the timeout of a request, so that ``networks.create`` can report a driver
+that hangs."""
 RETRY_FIRST_S, RETRY_MAX_S = 1.0, 60.0
-CALLS_MAX = 8  # at a time, so that a large stack does not flood the driver's server
+CALLS_MAX = 8  # concurrent calls, limited so that a large stack does not flood the driver
 SCAN_PAUSE_S = 0.05  # a busy leader reads the list of networks no more often than this
 ERROR_CHARACTERS_MAX = 500
 

@@ -60,7 +60,7 @@ class Transport(Protocol):
         ...
 
 
-# Their released names, which the model uses for other classes.
+# These aliases are the released names. The model uses the same names for other classes.
 Network = Transport
 Endpoint = TransportEndpoint
 
@@ -138,8 +138,8 @@ class MemoryNetwork:
 
 
 class DefaultNetwork(MemoryNetwork):
-    """The network of a node that was given none, which therefore has no peers. A restart may
-    replace it by the former one."""
+    """The network of a node that was started without one, and therefore has no peers. On a restart,
+    it may be replaced by the network of the previous run."""
 
 
 class MemoryEndpoint:

@@ -32,7 +32,7 @@ EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 
 @attrs.frozen
 class PeerList:
-    """The checked arguments that say who the peers are; :meth:`parse` creates them."""
+    """The validated arguments that identify the peers. Use :meth:`parse` to create them."""
 
     entries: tuple[Address, ...]
     managers: int
@@ -70,11 +70,11 @@ class PeerList:
 
     @property
     def is_one_name(self) -> bool:
-        """Whether one DNS name stands for all replicas."""
+        """Whether a single DNS name resolves to all replicas."""
         return len(self.entries) == 1 and not is_ip(self.entries[0].host)
 
     async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
-        """Return the peers' present addresses, and the names that have none."""
+        """Return the peers' current addresses, and the names that could not be resolved."""
         addrs: list[str] = []
         named: list[Address] = []
         family = socket.AF_INET6 if ":" in self.listen.host else socket.AF_INET

@@ -47,8 +47,8 @@ def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False
 def check_not_backup(state_dir: object) -> None:
     """Raise ``FailedPrecondition`` if the directory is a hot backup.
 
-    A backup is older than its node: started in the node's place, it would break votes and
-    acknowledgements that the node has given since.
+    A backup is older than its node. If it were started in the node's place, it would contradict the
+    votes and acknowledgements that the node has sent since.
     """
     if not isinstance(state_dir, (str, os.PathLike)):
         return

@@ -40,7 +40,8 @@ class RepeatableCall:
         self._requests: Counter[str] = Counter()
         self._searched = 0  # the version up to which the first execution's requests are known
         self._sent: dict[str, None] = {}  # the ids of the requests of either execution
-        self._unrepeated: dict[str, int] = {}  # those that were applied, with their versions
+        # Applied but not yet repeated requests, with their versions.
+        self._unrepeated: dict[str, int] = {}
         self._past: Store | None = None
         self._knows_requests = False
         self._is_history_lost = False
@@ -85,7 +86,7 @@ class RepeatableCall:
         self._unrepeated.pop(request_id, None)
 
     def is_final(self, error: SwarmError) -> bool:
-        """Return whether an error of this repetition is also true of the first execution."""
+        """Return whether an error of this repetition also applies to the first execution."""
         if not self._searched:
             return isinstance(error, InvalidArgument)  # it does not depend on the swarm's state
         return self._knows_requests and not self._unrepeated and not isinstance(error, Unavailable)

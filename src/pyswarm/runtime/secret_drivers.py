@@ -41,7 +41,8 @@ from pyswarm.store import Reader
 logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 
 DRIVER_SECONDS_MAX = 4.0
-"""Below a heartbeat period, so that an agent does not lose its session while its messages wait."""
+"""This is shorter than a heartbeat period, so that an agent does not lose its session while its
+messages are held back."""
 
 _IN_ORDER = (Assignments, HeartbeatAnswer, SessionChanged, StatusRecorded)
 """Messages that an agent must get in order."""
@@ -109,14 +110,14 @@ class Drivers:
             )
 
     def hold(self, addr: str, message: Any) -> bool:
-        """Keep ``message`` if it must wait for a driver, and send it later; return whether it was
-        kept."""
+        """Queue ``message`` if it must wait for a driver, to be sent later. Return whether it was
+        queued."""
         if addr in self._waiting:
             if isinstance(message, _IN_ORDER):
                 self._waiting[addr].append(message)
                 return True
             return False
-        if not _is_driven(message):
+        if not _needs_driver(message):
             return False
         self._waiting[addr] = deque((message,))
         trio.lowlevel.spawn_system_task(self._deliver, addr)
@@ -125,7 +126,9 @@ class Drivers:
     async def fetch(self, source: FileSource) -> Plain:
         """Return the payload for a task of the leader's own node, which gets no message."""
         assert isinstance(source.payload, Driven)
-        asked = await self._asked(Dependency(source.kind, source.id, source.name, source.payload))
+        asked = await self._resolve_dependency(
+            Dependency(source.kind, source.id, source.name, source.payload)
+        )
         if asked.error:
             raise TaskRejected(asked.error)
         assert isinstance(asked.payload, Plain)
@@ -136,8 +139,8 @@ class Drivers:
         try:
             while queue:
                 message = queue[0]
-                if _is_driven(message):
-                    message = await self._filled(message)
+                if _needs_driver(message):
+                    message = await self._with_driver_payloads(message)
                 self._send(addr, message)
                 queue.popleft()
         except SwarmError as error:
@@ -147,11 +150,11 @@ class Drivers:
         finally:
             del self._waiting[addr]
 
-    async def _filled(self, message: Assignments) -> Assignments:
+    async def _with_driver_payloads(self, message: Assignments) -> Assignments:
         filled: dict[int, Dependency] = {}
 
         async def fill(place: int, dependency: Dependency) -> None:
-            filled[place] = await self._asked(dependency)
+            filled[place] = await self._resolve_dependency(dependency)
 
         async with trio.open_nursery() as nursery:
             for place, dependency in enumerate(message.dependencies):
@@ -159,7 +162,7 @@ class Drivers:
         dependencies = tuple(filled[place] for place in sorted(filled))
         return attrs.evolve(message, dependencies=dependencies)
 
-    async def _asked(self, dependency: Dependency) -> Dependency:
+    async def _resolve_dependency(self, dependency: Dependency) -> Dependency:
         """Return the dependency with its driver's payload, or with the reason why there is none."""
         if not isinstance(dependency.payload, Driven):
             await trio.lowlevel.checkpoint()
@@ -188,7 +191,7 @@ class Drivers:
         return data
 
 
-def _is_driven(message: Any) -> bool:
+def _needs_driver(message: Any) -> bool:
     return isinstance(message, Assignments) and any(
         isinstance(one.payload, Driven) for one in message.dependencies
     )

@@ -22,14 +22,14 @@ from pyswarm.runtime.log_broker import Broker
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
 
-ANSWER_S = 3.0  # how long a node is waited for: it reads a few files, or asks its engine
-KNOWN_SINCE = 2  # the format of the first version that answers
+ANSWER_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
+KNOWN_SINCE = 2  # the first format whose nodes answer usage requests
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class UsageRequest:
-    """A manager asks for these tasks. ``number`` is in the answer, too."""
+    """A manager's request for the usage of these tasks. The response repeats ``number``."""
 
     number: int
     tasks: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ class UsageResponse:
 
 
 @attrs.define
-class _Question:
+class _PendingRequest:
     node_id: str
     answered: trio.Event = attrs.field(factory=trio.Event)
     found: tuple[TaskUsage, ...] = ()
@@ -59,10 +59,10 @@ class UsageBroker(Broker):
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
         super().__init__(node, nursery)
-        self._asked: dict[int, _Question] = {}
+        self._asked: dict[int, _PendingRequest] = {}
 
     async def of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
-        """Measure these tasks, as far as their nodes answer."""
+        """Return the usage of these tasks. Tasks whose nodes do not answer are left out."""
         by_node: dict[str, list[str]] = {}
         for task in tasks:
             by_node.setdefault(task.node_id, []).append(task.id)
@@ -79,13 +79,13 @@ class UsageBroker(Broker):
 
     async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:
         if node_id == self._node.machine.node_id:
-            return await self._measured(ids)
+            return await self._measure(ids)
         node = self._node.store.node(node_id)
         if node is None or node.state is NodeState.DOWN:
             return ()
         if format_of(node.description) < KNOWN_SINCE:
             return ()
-        number, question = next(self._numbers), _Question(node_id)
+        number, question = next(self._numbers), _PendingRequest(node_id)
         self._asked[number] = question
         try:
             if self._node.send(node.addr, UsageRequest(number, ids), node_id):
@@ -95,7 +95,7 @@ class UsageBroker(Broker):
             del self._asked[number]
         return question.found
 
-    async def _measured(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
+    async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
         found = []
         for task_id in ids:
             with suppress(SwarmError):  # it has ended
@@ -116,4 +116,4 @@ class UsageBroker(Broker):
 
     async def _answer(self, addr: str, asked: UsageRequest) -> None:
         with trio.move_on_after(ANSWER_S):
-            self._node.send(addr, UsageResponse(asked.number, await self._measured(asked.tasks)))
+            self._node.send(addr, UsageResponse(asked.number, await self._measure(asked.tasks)))

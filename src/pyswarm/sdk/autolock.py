@@ -38,7 +38,7 @@ def with_fresh_key(request: UpdateSwarm, swarm: Swarm) -> UpdateSwarm:
 
 
 async def unlock_key(member: StoreBackend) -> str:
-    """Return the unlock key as users keep it; "" while autolock is off."""
+    """Return the unlock key as a string, or "" while autolock is off."""
     return await member.unlock_key_of(await member.read(lambda store: store.swarm))
 
 

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 Names = Iterable[str] | None
 Selector = Callable[..., Names | Awaitable[Names]]
-"""Takes the handle of a watched thing, and names the objects that depend on it. None means all."""
+"""A function that takes the handle of a watched object and returns the names of the objects that
+depend on it. None means all."""
 
 Watches = Mapping[object, Selector | None]
 """The keys are ``"node"``, ``"service"``, classes of objects, or collections of objects."""

@@ -26,8 +26,8 @@ T = TypeVar("T", bound="StoreObject | core.DeployedStack")
 V = TypeVar("V")
 
 CHANGE_TRIES = 10
-"""How often a change of the current object ("add this label") is tried while other requests change
-the same object; each try fails only because another request succeeded."""
+"""The number of attempts for a read-modify-write change, such as adding a label. An attempt fails
+only because a concurrent change of the same object succeeded."""
 
 
 async def retry_on_conflict(
@@ -35,8 +35,8 @@ async def retry_on_conflict(
     errors: tuple[type[SwarmError], ...] = (OutOfSequence,),
     tries: int = CHANGE_TRIES,
 ) -> V:
-    """Return ``await once()``. Retry while it raises one of ``errors``: another request was
-    faster."""
+    """Return ``await once()``. Retry while it raises one of ``errors``, which indicate a concurrent
+    change."""
     for _ in range(tries - 1):
         try:
             return await once()

@@ -185,7 +185,7 @@ class ObjectUpdates:
                 if (batch := await self._take_batch()) is not None:
                     return batch
             except SwarmError as error:
-                if backend.has_stopped or not self._may_pass(error):
+                if backend.has_stopped or not self._is_transient(error):
                     raise
                 if error.message != reason:
                     reason = error.message
@@ -205,9 +205,10 @@ class ObjectUpdates:
                 return batch
         return None
 
-    def _may_pass(self, error: SwarmError) -> bool:
-        """Return whether to wait for the cause of ``error`` to go away. A daemon that restarts is
-        locked, or not a manager, for a while; a first attempt reports that to the caller."""
+    def _is_transient(self, error: SwarmError) -> bool:
+        """Return whether ``error`` may be temporary, so that the watch should retry. A restarting
+        daemon is locked, or not a manager, for a while. On the first attempt, the error is reported
+        to the caller instead."""
         if isinstance(error, FailedPrecondition | Locked):
             return forwards(self._backend) and self._bookmark is not None
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)

@@ -49,7 +49,8 @@ def _image(spec: ServiceSpec) -> str:
 async def _sealed(
     member: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None, auth: str
 ) -> ServiceSpec:
-    """Return ``spec`` with sealed credentials, as the same text if ``current`` has the same."""
+    """Return ``spec`` with sealed credentials. If ``current`` has the same credentials, its
+    ciphertext is reused."""
     container = spec.task.container
     assert container is not None
     text = ""

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pyswarm.store import Reader
 
 
-COMPARED_MAX = 1000  # names that are compared with a wrong one
+COMPARED_MAX = 1000  # the number of names that are searched for a suggestion
 
 
 @exported_by("pyswarm")

@@ -60,7 +60,8 @@ class Autoscaler(ApiObject):
             except NotFound as gone:
                 self.last = str(gone)
                 return
-            except Exception as problem:  # also of the rule: the service stays as it is
+            # Including errors of the rule; the service stays unchanged.
+            except Exception as problem:
                 self._note(problem)
 
     def _note(self, problem: Exception) -> None:
@@ -83,7 +84,7 @@ class Autoscaler(ApiObject):
 
     @local
     async def measure(self) -> core.Load:
-        """Measure the load for the rule. CPU use is known from the second time on."""
+        """Measure the load for the rule. CPU usage is available from the second measurement on."""
         service = await self.service.refresh()
         if not isinstance(service.spec.mode, Replicated):
             raise InvalidArgument(

@@ -98,7 +98,7 @@ class Singleton(ApiObject):
         ):
             raise error
         if self._backend.has_stopped or self._cluster._closed.is_set():
-            await trio.sleep_forever()  # the application learns this from its own calls
+            await trio.sleep_forever()  # the application gets this error from its own calls
         if error.message != reported:
             level = "info" if isinstance(error, FailedPrecondition) else "warning"
             self._log("singleton.standby", level, reason=error.message)

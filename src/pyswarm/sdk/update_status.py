@@ -122,7 +122,7 @@ class UpdateSource:
             state=status.state if status is not None else None,
             message=_message(service, outcome, progress.done, progress.wanted, left),
             failures=len(status.failed) if status is not None else 0,
-            slots=_under_way(service, view),
+            slots=_slots_in_progress(service, view),
             verify_s=left,
             outcome=outcome,
         )
@@ -157,7 +157,7 @@ def _message(
             return f"blocked: {outcome.reason}"
 
 
-def _under_way(service: Service, view: Reader) -> tuple[SlotStep, ...]:
+def _slots_in_progress(service: Service, view: Reader) -> tuple[SlotStep, ...]:
     """Return the slots whose newest task should run and does not run yet, or has failed."""
     newest: dict[tuple[int, str], Task] = {}
     for task in view.tasks_of_service(service.id):

@@ -127,8 +127,8 @@ def authenticate(request: ExpiredCertificateRequest, own: Credentials, now: floa
 
 
 def check_absent(store: Store, node_id: str) -> None:
-    """Raise unless a node may use an expired certificate. One that has a session has a valid
-    certificate, so somebody else is presenting its old key."""
+    """Raise an error unless a node may use an expired certificate. A node with a session has a
+    valid certificate, so the request would come from somebody else who has its old key."""
     if any(one.node_id == node_id for one in store.swarm.revoked):
         raise PermissionDenied(REMOVED.format(node_id))
     node = store.node(node_id)

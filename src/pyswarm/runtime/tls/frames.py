@@ -26,7 +26,7 @@ FRAME_VERSION = 1
 FRAGMENT_BYTES_MAX = 64 * 1024  # content of one fragment: some 5 ms on a slow link of 100 Mbit/s
 
 QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
-"""The most bytes that wait for one peer; further messages are dropped."""
+"""The limit of queued bytes for one peer. Further messages are dropped."""
 
 PULSE_BYTES_MAX = 1024 * 1024
 """Additional room for heartbeats and votes, which are small, when the queue is full."""
@@ -34,7 +34,7 @@ PULSE_BYTES_MAX = 1024 * 1024
 _HEADER = struct.Struct(">BBBxI")
 _TOTAL = struct.Struct(">I")
 _FIRST, _LAST = 1, 2
-_WHOLE = struct.Struct(">BBBxII")  # both, before a message that fits into one fragment
+_WHOLE = struct.Struct(">BBBxII")  # both headers, for a message that fits into one fragment
 _LANES = len(Lane)
 
 

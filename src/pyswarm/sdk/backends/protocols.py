@@ -132,7 +132,7 @@ class Backend(Protocol):
 
     @cached_property
     def cleanups(self) -> set[trio.Event]:
-        """The ends of the clean-ups that calls have left running; see :meth:`clean_up_later`."""
+        """The events that signal the end of background clean-ups; see :meth:`clean_up_later`."""
         return set()
 
     def clean_up_later(self, function: Callable[[], Awaitable[object]]) -> None:
@@ -296,11 +296,12 @@ class StoreBackend(Backend, Protocol):
         """Open a sealed payload. Only managers can do this."""
 
     async def has_payload(self, thing: Secret | Config, payload: bytes) -> bool:
-        """Return whether a secret or config has this payload, as far as reading can tell."""
+        """Return whether a secret or config has this payload, as far as is known without a
+        write."""
         return thing.payload is not None and await self.open_sealed(thing.payload) == payload
 
     async def unlock_key_of(self, swarm: Swarm) -> str:
-        """Return the swarm's unlock key as users keep it, or "" while autolock is off."""
+        """Return the swarm's unlock key as a string, or "" while autolock is off."""
 
     async def wait_unlock_key_in_use(self, written: Swarm) -> None:
         """Wait until a restart of this process's node would need the unlock key of ``written``."""
@@ -336,7 +337,7 @@ class NodeBackend(StoreBackend, Protocol):
         """The outside CA that signs the nodes' certificates, if there is one."""
 
     def current_status(self) -> Status:
-        """Return what :meth:`status` does, to synchronous code in the node's loop."""
+        """The synchronous form of :meth:`status`, for code in the node's loop."""
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
         """Write a backup to ``path`` with everything that was committed before this call."""

@@ -26,7 +26,7 @@ PROGRAM = (
     f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"
 )
 EXIT_POLL_S = 0.01
-OUTPUT_CHARACTERS_MAX = 2000  # of a crashed process, in an error
+OUTPUT_CHARACTERS_MAX = 2000  # how much of a crashed process's output an error quotes
 
 _FORKED_WITHOUT_EXEC = 0x40  # Linux's PF_FORKNOEXEC
 
@@ -59,7 +59,7 @@ class Child:
             inherited.callback(os.close, output)
             for descriptor in (lock, output):
                 with suppress(OSError):  # some file systems have no modes
-                    os.fchmod(descriptor, 0o600)  # whatever the umask
+                    os.fchmod(descriptor, 0o600)  # regardless of the umask
             ours, theirs = fork.socket_pair()
             inherited.enter_context(theirs)
             try:

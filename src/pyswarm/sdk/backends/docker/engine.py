@@ -29,11 +29,11 @@ API_VERSION = "DOCKER_API_VERSION"
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024  # a list of a few hundred thousand tasks
 READ_S = 4.0
-"""How long a swarm may take to begin an answer: ten thousand tasks take one second. A request that
-waits for a leader that has died gets no answer; a new request does."""
+"""The timeout for the start of a response; listing ten thousand tasks takes one second. A request
+that waits for a dead leader is never answered, but a new request is."""
 
-WRITE_S = 10.0  # … and to make a change, which cannot simply be sent again
-BODY_S = 60.0  # how long an answer may take that has begun
+WRITE_S = 10.0  # the same for a change, which cannot simply be sent again
+BODY_S = 60.0  # the timeout for the rest of a response that has begun
 SLOW_MAX = 3
 """How many slow connections (by ssh) may be open at once: an OpenSSH server starts refusing them at
 ten."""
@@ -152,10 +152,10 @@ class SwarmEngine:
                     raise refusal(problem.status, problem.message) from None
                 with not_collecting():
                     return json.loads(text) if text.strip() else None
-            error = await self._silent()
+            error = await self._timeout_error()
             raise error if method == "GET" else doubted(error)
 
-    async def _silent(self) -> SwarmError:
+    async def _timeout_error(self) -> SwarmError:
         """Return the error that says why there is no answer."""
         try:
             await self.client.connect()

@@ -43,12 +43,12 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
 
 
 async def remove_former_selves(manager: RunningNode, node: Node) -> None:
-    """Remove the workers that ``node`` was before it lost its disk."""
-    for former in [one for one in manager.store.nodes() if _is_former_self(one, node)]:
+    """Remove the worker nodes that were earlier identities of ``node``, before it lost its disk."""
+    for former in [one for one in manager.store.nodes() if _is_earlier_identity(one, node)]:
         await manager.request(RemoveNode(former.id, True))
 
 
-def _is_former_self(other: Node, node: Node) -> bool:
+def _is_earlier_identity(other: Node, node: Node) -> bool:
     """The address alone would not do: a stopped node's address may have been given to another."""
     is_same = (other.addr, other.hostname) == (node.addr, node.hostname)
     return is_same and other.id != node.id and not other.wants_seat

@@ -31,8 +31,8 @@ from pyswarm.sdk.operations import target_class
 CLIENTS_MAX = 1024  # on one replica; further clients go to another one
 
 UNACKNOWLEDGED_MS = 60_000
-"""The kernel ends a connection whose pulses stay unacknowledged for this long, because the client's
-host is gone. A client that is only paused keeps its connection."""
+"""The kernel closes a connection whose heartbeats stay unacknowledged for this long, because the
+client's host is gone. A client that is only paused keeps its connection."""
 
 NETWORK_CLIENT = Caller(via="network")
 

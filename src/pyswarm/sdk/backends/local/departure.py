@@ -32,7 +32,8 @@ LOST_CONSENSUS = (
     "`--force-new-cluster`. Use `--force` to suppress this message."
 )
 LEAVING_STOPPED_MANAGER = LEAVING_MANAGER + NOT_ACTIVE + LOST_CONSENSUS
-"""The warning for a manager that cannot run, so that it is unknown what its swarm would lose."""
+"""The warning for a manager that cannot run, and therefore cannot tell what its swarm would
+lose."""
 
 
 class ManagerLeaves(FailedPrecondition):
@@ -51,15 +52,15 @@ async def leave(node: RunningNode, *, force: bool) -> None:
     """
     if (manager := node.machine.manager) is not None:
         if not force:
-            raise ManagerLeaves(_what_is_lost(node))
+            raise ManagerLeaves(_leave_warning(node))
         if any(id != manager.replica.id for id in manager.replica.configuration.voters):
             await _demote_self(node)
     await node.call(Leave())
     await node.wait_halted()
 
 
-def _what_is_lost(node: RunningNode) -> str:
-    """Return Docker's warning, with the numbers where they matter."""
+def _leave_warning(node: RunningNode) -> str:
+    """Return Docker's warning, with the counts of managers where they are relevant."""
     counted = _count_managers(node)
     if counted is None:
         return LEAVING_MANAGER + LOST_CONSENSUS

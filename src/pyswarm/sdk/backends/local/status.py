@@ -72,7 +72,8 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
     if manager.replica.role is RaftRole.LEADER:
         answering = [one.id for one in raft.followers if one.heard_ticks_ago is not None]
-        for id in manager.replica.active_members():  # Raft's status judges only voters
+        # Raft's status reports reachability only for voters.
+        for id in manager.replica.active_members():
             if id == raft.id or id in answering:
                 seen[id] = "reachable"
     elif not leader_id:

@@ -21,7 +21,7 @@ from pyswarm.model import Service, Task, TaskState
 from pyswarm.runtime.node import RunningNode
 from pyswarm.store import Commit
 
-FOLLOWED_S = 600.0  # a task that has not started by then has its span ended as it is
+FOLLOWED_S = 600.0  # the span of a task that has not started by then is ended anyway
 TASKS_MAX = 1000  # tasks of one request that get spans
 
 
