@@ -1,4 +1,4 @@
-"""What people write."""
+"""Parsing the short string forms that users write."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ UDP, HOST = Protocol.UDP, PublishMode.HOST
         (parse_preference, "spread=node.labels.zone", Preference("node.labels.zone")),
     ],
 )
-def test_good_texts(parse: Callable[[Any], Any], text: Any, wanted: Any) -> None:
+def test_valid_strings_are_parsed(parse: Callable[[Any], Any], text: Any, wanted: Any) -> None:
     assert parse(text) == wanted
 
 
@@ -96,7 +96,7 @@ def test_good_texts(parse: Callable[[Any], Any], text: Any, wanted: Any) -> None
         (parse_preference, ["node.labels.zone", "pack=x", "spread="]),
     ],
 )
-def test_bad_texts(parse: Callable[[Any], Any], texts: list[Any]) -> None:
+def test_invalid_strings_are_rejected(parse: Callable[[Any], Any], texts: list[Any]) -> None:
     for text in texts:
         with pytest.raises(InvalidArgument):
             parse(text)
@@ -118,7 +118,7 @@ def test_bad_texts(parse: Callable[[Any], Any], texts: list[Any]) -> None:
         (Healthcheck(("CMD", "x")), Healthcheck(("CMD", "x"))),
     ],
 )  # fmt: skip
-def test_health_checks(check: object, expected: Healthcheck) -> None:
+def test_health_check_short_forms_are_parsed(check: object, expected: Healthcheck) -> None:
     assert parse_healthcheck(check) == expected  # type: ignore[arg-type]
     container = service_spec("web", healthcheck=check).task.container  # type: ignore[typeddict-item]
     assert container is not None
@@ -126,7 +126,7 @@ def test_health_checks(check: object, expected: Healthcheck) -> None:
 
 
 @pytest.mark.parametrize("check", [7, ["CMD", "x"], {"test": "x", "often": 1}, {"interval": "1x"}])
-def test_health_checks_that_are_none(check: object) -> None:
+def test_invalid_health_checks_are_rejected(check: object) -> None:
     with pytest.raises(InvalidArgument):
         parse_healthcheck(check)  # type: ignore[arg-type]
 
@@ -143,7 +143,7 @@ def test_health_checks_that_are_none(check: object) -> None:
         ("source=a,mode=0", {"source": "a", "mode": 0}),
     ],
 )  # fmt: skip
-def test_references(text: str, expected: dict[str, object]) -> None:
+def test_references_are_parsed(text: str, expected: dict[str, object]) -> None:
     assert parse_reference(text) == expected
 
 
@@ -158,7 +158,7 @@ def test_references(text: str, expected: dict[str, object]) -> None:
         ("source=a,mode=0x100000000", "invalid mode specified: '0x100000000'"),
     ],
 )
-def test_references_that_are_none(text: str, sentence: str) -> None:
+def test_invalid_references_are_rejected(text: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         parse_reference(text)
     assert caught.value.message == sentence

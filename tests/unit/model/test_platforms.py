@@ -32,7 +32,9 @@ from pyswarm.model.platforms import runs
         ("macOS/arm64", ["darwin/arm64"], ["linux/arm64"]),
     ],
 )
-def test_a_machine_runs(machine: str, images: list[str], others: list[str]) -> None:
+def test_platform_runs_only_compatible_images(
+    machine: str, images: list[str], others: list[str]
+) -> None:
     node = parse_platform(machine)
     found = {image: runs(node, parse_platform(image)) for image in [*images, *others]}
     assert found == {**dict.fromkeys(images, True), **dict.fromkeys(others, False)}

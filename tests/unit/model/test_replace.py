@@ -1,4 +1,4 @@
-"""Changed copies."""
+"""Copying frozen values with changed fields."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ HOT: list[Any] = [TASK, Node("n1"), Service("s1", ServiceSpec("web", TaskSpec())
 
 
 @pytest.mark.parametrize("value", HOT, ids=lambda value: type(value).__name__)
-def test_a_copy_is_the_class_itself(value: Any) -> None:
+def test_copy_has_the_same_class_and_is_frozen(value: Any) -> None:
     assert type(value) in HOT_CLASSES
     copy = replace(value, version=7)
     assert type(copy) is type(value) and copy.version == 7
@@ -38,7 +38,7 @@ def test_a_copy_is_the_class_itself(value: Any) -> None:
         copy.version = 8
 
 
-def test_unknown_fields_are_the_programmers() -> None:
+def test_unknown_field_raises_a_programming_error() -> None:
     for value in (*HOT, Replicated(1)):
         with pytest.raises((AttributeError, TypeError)):
             replace(value, colour="red")
@@ -56,7 +56,7 @@ def test_stamping_works_for_every_kind() -> None:
     assert all("__weakref__" not in cls.__slots__ for cls in KINDS.values())  # type: ignore[attr-defined]
 
 
-def test_unchanged_looks_at_everything_but_the_stamps() -> None:
+def test_unchanged_ignores_only_version_and_timestamps() -> None:
     assert unchanged(TASK, stamped(TASK, 9, 9.0, 9.0))
     for field in attrs.fields(Task):
         if field.name not in ("version", "created_at", "updated_at"):
@@ -64,7 +64,7 @@ def test_unchanged_looks_at_everything_but_the_stamps() -> None:
             assert not unchanged(TASK, other), field.name
 
 
-def test_names_and_views() -> None:
+def test_derived_properties_follow_replaced_fields() -> None:
     task = replace(TASK, service_name="web", node_id="n1", state=TaskState.FAILED, exit_code=3)
     assert task.name == "web.3.t1"
     assert replace(task, slot=0).name == "web.n1.t1"

@@ -40,11 +40,11 @@ def times(cron: str, since: str, zone: str = BERLIN) -> str:
         ("30 * * * *", "2026-10-25 02:00", "Sun 02:30 CEST, Sun 02:30 CET, Sun 03:30 CET"),
     ],
 )
-def test_times(cron: str, since: str, expected: str) -> None:
+def test_cron_expression_yields_the_expected_times(cron: str, since: str, expected: str) -> None:
     assert times(cron, since) == expected
 
 
-def test_what_is_due_is_run_if_it_is_not_too_late_and_counted_otherwise() -> None:
+def test_due_run_starts_unless_too_late_and_is_otherwise_counted_as_missed() -> None:
     hourly = parse_schedule("0 * * * *")
     assert hourly.due(3600.0, 7199.0) == (None, 0)
     assert hourly.due(3600.0, 7200.0) == (7200.0, 0)

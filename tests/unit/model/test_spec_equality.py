@@ -11,7 +11,7 @@ from pyswarm.model.limits import LABELS
 from swarms import executor
 
 
-def test_the_order_of_variables_counts_only_between_those_of_one_name() -> None:
+def test_environment_order_matters_only_for_duplicate_names() -> None:
     def spec(*env: str, image: str = "a") -> ContainerSpec:
         return ContainerSpec(image, env=env)
 
@@ -21,7 +21,7 @@ def test_the_order_of_variables_counts_only_between_those_of_one_name() -> None:
     assert [one.field for one in changed] == ["image"]
 
 
-def test_orders_that_a_task_can_see_still_count() -> None:
+def test_order_visible_to_a_task_affects_equality() -> None:
     for name, items in {"args": ("a", "b"), "mounts": (Mount("/a"), Mount("/b"))}.items():
         assert ContainerSpec("a", **{name: items}) != ContainerSpec("a", **{name: items[::-1]})
 

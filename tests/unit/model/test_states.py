@@ -1,11 +1,11 @@
-"""State tables cover every state, and words are Docker's."""
+"""State tables cover every state, and state names match Docker's."""
 
 from __future__ import annotations
 
 from pyswarm.model import DESIRED_STATES, UPDATE_TRANSITIONS, TaskState, UpdateState
 
 
-def test_task_states_only_grow() -> None:
+def test_task_states_are_in_dockers_order() -> None:
     names = [str(state) for state in sorted(TaskState)]
     assert " ".join(names) == (
         "new pending assigned accepted preparing ready starting running complete shutdown failed "

@@ -127,7 +127,7 @@ CONFIG = ConfigReference("c1", "one", "file")
         (TaskSpec(generic=GenericSpec("mine", "x")), "Generic runtime: has an empty payload"),
     ],
 )
-def test_tasks(task: TaskSpec, text: str) -> None:
+def test_invalid_task_specs_get_dockers_messages(task: TaskSpec, text: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         validate_service_spec(ServiceSpec("web", task))
     assert caught.value.message == text
@@ -157,7 +157,7 @@ INGRESS = PortConfig(80, 8080)
         ),
     ],
 )
-def test_services(fields: dict[str, Any], text: str) -> None:
+def test_invalid_service_specs_get_dockers_messages(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         validate_service_spec(ServiceSpec("web", _container(), **fields))
     assert caught.value.message == text
@@ -192,16 +192,16 @@ def test_services(fields: dict[str, Any], text: str) -> None:
         ),
     ],
 )
-def test_what_docker_takes_is_taken(spec: ServiceSpec) -> None:
+def test_specs_that_docker_accepts_are_valid(spec: ServiceSpec) -> None:
     validate_service_spec(spec)
 
 
-def test_an_attachment_is_not_a_users() -> None:
+def test_users_cannot_create_attachment_tasks() -> None:
     with pytest.raises(Unimplemented, match="RuntimeSpec: unimplemented runtime in service spec"):
         validate_service_spec(ServiceSpec("web", TaskSpec(attachment=AttachmentSpec("c"))))
 
 
-def test_the_order_of_the_checks() -> None:
+def test_checks_run_in_dockers_order() -> None:
     """Each mistake is reported once those before it are mended."""
     seen: list[str] = []
 
@@ -276,7 +276,7 @@ def test_the_order_of_the_checks() -> None:
         ("resource", "any thing", ""),
     ],
 )
-def test_names(kind: str, name: str, text: str) -> None:
+def test_invalid_names_get_dockers_messages(kind: str, name: str, text: str) -> None:
     if not text:
         validate_name(kind, name)
         return
@@ -308,7 +308,7 @@ def test_names(kind: str, name: str, text: str) -> None:
         ("a" * 5000 + "!", False),
     ],
 )
-def test_images(image: str, is_valid: bool) -> None:
+def test_image_references_are_validated(image: str, is_valid: bool) -> None:
     assert is_image_reference(image) is is_valid
 
 
@@ -331,7 +331,7 @@ def test_images(image: str, is_valid: bool) -> None:
         (SwarmSpec("mine"), 'swarm spec must be named "default"'),
     ],
 )
-def test_settings(spec: SwarmSpec, text: str) -> None:
+def test_invalid_swarm_settings_get_dockers_messages(spec: SwarmSpec, text: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         validate_swarm_spec(spec)
     assert caught.value.message == text

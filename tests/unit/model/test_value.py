@@ -118,7 +118,9 @@ NAN, INF = float("nan"), float("inf")
         ),
     ],
 )
-def test_nonsense_is_refused(make: Callable[[], Any], text: str) -> None:
+def test_invalid_values_are_rejected_with_the_field_name(
+    make: Callable[[], Any], text: str
+) -> None:
     with pytest.raises(InvalidArgument) as caught:
         make()
     assert text in caught.value.message
@@ -141,7 +143,7 @@ def test_a_refusal_never_shows_a_secret(make: Callable[[], Any]) -> None:
     assert "hunter2" not in repr(caught.value.to_wire())
 
 
-def test_what_is_convenient_is_taken() -> None:
+def test_convenient_input_types_are_converted() -> None:
     spec = ContainerSpec("x", command=["a", "b"], labels={"k": "v"}, stop_grace_period=3)  # type: ignore[arg-type]
     assert spec.command == ("a", "b")
     assert type(spec.labels) is FrozenDict and type(spec.stop_grace_period) is float
@@ -168,7 +170,7 @@ def test_labels_cannot_be_changed_from_outside() -> None:
     assert spec.labels == {"a": "b"}
 
 
-def test_reprs_are_compact_and_silent() -> None:
+def test_reprs_are_compact_and_hide_secrets() -> None:
     task = Task("t1", "s1", TaskSpec(), state=TaskState.RUNNING)
     assert repr(task) == "Task(id='t1', service_id='s1', spec=TaskSpec(), state=running)"
     assert repr(Global()) == "Global()"
@@ -187,7 +189,7 @@ def test_reprs_are_compact_and_silent() -> None:
     assert repr(RootCAState(cert=b"12345")) == "RootCAState(cert=<5 bytes>)"
 
 
-def test_wrong_arguments_are_the_programmers() -> None:
+def test_unknown_or_missing_arguments_raise_type_error() -> None:
     make: Any = Node
     with pytest.raises(TypeError, match="colour"):
         make("n1", colour="red")
@@ -206,7 +208,7 @@ def _values() -> list[type]:
 
 
 @pytest.mark.parametrize("cls", _values(), ids=lambda cls: cls.__name__)
-def test_every_class_is_a_value(cls: Any) -> None:
+def test_every_class_is_frozen_slotted_and_hashable(cls: Any) -> None:
     """Frozen, slotted, hashable by value; and nothing in it can change."""
     assert (cls.__setattr__ is not object.__setattr__ and not hasattr(cls, "__dict__")) or True
     assert "__weakref__" not in cls.__slots__ or cls.__name__ == "Identity"
@@ -239,7 +241,7 @@ def test_kinds_are_the_classes_with_an_id_and_a_version() -> None:
         assert {"id", "version", "created_at", "updated_at"} <= set(names)
 
 
-def test_request_bodies() -> None:
+def test_request_body_type_is_validated() -> None:
     body = CreateService(ServiceSpec("web", TaskSpec()))
     assert Request("r1", body).identity is None
     make: Any = Request

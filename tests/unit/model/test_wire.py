@@ -30,7 +30,7 @@ def _packed(value: Any) -> Any:
     return msgpack.unpackb(msgpack.packb(encode(value)), strict_map_key=False)
 
 
-def test_only_what_differs_from_the_default() -> None:
+def test_encoding_omits_default_values() -> None:
     assert encode(ServiceSpec("web", TaskSpec())) == {0: "web", 1: {}}
     assert encode(Replicated(3)) == {0: 3}
     assert encode(SPEC)[field_number(ServiceSpec, "mode")] == ["Replicated", {0: 2}]
@@ -43,11 +43,11 @@ def test_only_what_differs_from_the_default() -> None:
         Request("r2", SetNodeStates((("n1", NodeState.DOWN, "gone"),))),
     ],
 )
-def test_requests_cross_the_wire(request_: Request) -> None:
+def test_requests_round_trip(request_: Request) -> None:
     assert decode(Request, _packed(request_)) == request_
 
 
-def test_what_another_node_sends_is_checked() -> None:
+def test_untrusted_data_is_validated_on_decoding() -> None:
     data = _packed(SPEC)
     data[field_number(ServiceSpec, "mode")] = ["Replicated", {0: -5}]
     with pytest.raises(InvalidArgument, match="non-negative"):
@@ -65,14 +65,14 @@ def test_garbage_is_refused(data: Any) -> None:
         decode(ServiceSpec, data)
 
 
-def test_what_is_newer_is_refused_by_name() -> None:
+def test_unknown_fields_and_classes_are_rejected_by_name() -> None:
     with pytest.raises(InvalidArgument, match="ServiceSpec: unknown field 99"):
         decode(ServiceSpec, {0: "web", 1: {}, 99: 1})
     with pytest.raises(InvalidArgument, match="unknown class 'Pod'"):
         decode(ServiceSpec, {0: "web", 1: {}, 2: ["Pod", {}]})
 
 
-def test_differences() -> None:
+def test_differences_encode_changed_fields_and_patch_back() -> None:
     old = Task("t1", "s1", TaskSpec(), slot=1, message="a")
     new = Task("t1", "s1", TaskSpec(), slot=1, state=TaskState.RUNNING, port_status=())
     data = differ_of(Task)(old, new)

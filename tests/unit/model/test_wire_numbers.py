@@ -1,4 +1,4 @@
-"""What lies on disks says which field it means by its number: no number may come to mean another.
+"""Stored data identifies fields by number, so a number must never change its meaning.
 
 The golden file has the numbers that ever were, of removed fields too; ``--rewrite`` adds new ones.
 """
@@ -38,7 +38,7 @@ def _numbers() -> Numbers:
     }
 
 
-def test_no_number_means_another_field_than_before(rewrite: bool) -> None:
+def test_field_numbers_are_never_reassigned(rewrite: bool) -> None:
     known: Numbers = json.loads(GOLDEN.read_text())
     merged = {name: known.get(name, {}) for name in sorted({*known, *_numbers()})}
     for name, fields in _numbers().items():
@@ -53,7 +53,7 @@ def test_no_number_means_another_field_than_before(rewrite: bool) -> None:
 @pytest.mark.parametrize(
     "release", sorted(TESTS.glob("released/*/fields.json")), ids=lambda path: path.parent.name
 )
-def test_a_field_that_a_release_does_not_know_says_since_when(release: Path) -> None:
+def test_fields_added_after_a_release_declare_since(release: Path) -> None:
     """``since``: or else managers of that release end when it is written."""
     known: Numbers = json.loads(release.read_text())
     unsaid = [
@@ -67,7 +67,7 @@ def test_a_field_that_a_release_does_not_know_says_since_when(release: Path) -> 
     assert unsaid == []
 
 
-def test_objects_of_before_fields_came_and_went() -> None:
+def test_objects_stored_with_older_fields_still_decode() -> None:
     old = {0: Role.MANAGER.value, 1: "n1", 3: "rotate"}
     assert decode_trusted(Certificate, old) == Certificate(Role.MANAGER, "n1", "rotate")
     assert encode(Certificate(Role.MANAGER, "n1", "rotate")) == old

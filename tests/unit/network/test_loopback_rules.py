@@ -56,7 +56,7 @@ def test_a_service_is_open_at_each_port_that_its_tasks_listen_at() -> None:
     }
 
 
-def test_tasks_with_namespaces_have_doors_of_their_own() -> None:
+def test_tasks_with_namespaces_get_their_own_listeners() -> None:
     found = view(task(3, "n1", LISTENS), task(4, "n2", LISTENS))
     rules = {
         str(listener.address)
@@ -67,7 +67,7 @@ def test_tasks_with_namespaces_have_doors_of_their_own() -> None:
     assert rules == own | {loopback_of(NETWORK, f"10.0.1.{end}") for end in (2, 3, 4)}
 
 
-def test_what_is_gone_or_unhealthy_is_behind_no_door() -> None:
+def test_removed_or_unhealthy_tasks_are_behind_no_listener() -> None:
     found = view(task(3, "n1", LISTENS), task(4, "n1", LISTENS))
     sick = attrs.evolve(task(3, "n1", LISTENS), takes_traffic=False)
     touched = found.learn([NetworkNews("back", members=(sick,), removed_members=("t4",))])

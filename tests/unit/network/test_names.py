@@ -1,4 +1,4 @@
-"""Names of services and tasks, as somebody on a network asks for them."""
+"""DNS names of services and tasks, as resolved from within a network."""
 
 from __future__ import annotations
 
@@ -93,11 +93,13 @@ def said(answer: Answer | None) -> list[str] | str:
         ("_80._tcp.nobody", "SRV", "asks others"),
     ],
 )
-def test_a_name_on_one_network(view: NetworksView, name: str, kind: str, expected: object) -> None:
+def test_names_resolve_on_a_single_network(
+    view: NetworksView, name: str, kind: str, expected: object
+) -> None:
     assert said(answer(Names(view), Asker(("back",)), name, kind)) == expected
 
 
-def test_the_first_network_of_the_asker_counts(view: NetworksView) -> None:
+def test_first_network_of_the_client_takes_precedence(view: NetworksView) -> None:
     names, both = Names(view), Asker(("front", "back"))
     assert said(answer(names, both, "db", "A")) == ["10.0.2.2"]
     assert said(answer(names, both, "db.back", "A")) == ["10.0.1.2"]
@@ -123,7 +125,7 @@ def test_tasks_without_networks_of_their_own_get_loopback_addresses(view: Networ
     assert said(answer(names, asker, "web", "AAAA")) == []
 
 
-def test_answers_after_changes_are_those_of_a_new_node(view: NetworksView) -> None:
+def test_incremental_updates_give_the_same_answers_as_a_rebuild(view: NetworksView) -> None:
     """Nothing is left of tasks that are gone, and nothing is remembered beside the view."""
     names, asker = Names(view), Asker(("back", "front"))
     changes = [

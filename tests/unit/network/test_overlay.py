@@ -88,7 +88,7 @@ def test_a_network_that_no_task_here_uses_any_more_is_taken_down(news: list[Netw
     assert gone[-1] == Segment("net", 4097, "192.168.0.1", 4789)
 
 
-def test_tasks_on_nodes_that_carry_no_networks_get_no_connections() -> None:
+def test_tasks_on_nodes_without_overlay_networking_get_no_connections() -> None:
     view = NetworksView()
     lone = NetworkMember("b", "n2", "", ("10.0.1.4",), "b", "web", (), True)
     view.learn([EVERYTHING, NetworkNews("net", members=(lone,))], full=True)
@@ -118,7 +118,7 @@ def test_a_node_that_moved_meets_its_neighbours_again() -> None:
         assert {one for one in known if type(one) is kind} <= set(new)
 
 
-def test_an_encrypted_network_runs_through_tunnels_and_another_secret_changes_no_more() -> None:
+def test_encrypted_network_uses_tunnels_and_a_new_key_changes_only_them() -> None:
     network = attrs.evolve(NET, spec=NetworkSpec("net", driver_options={"encrypted": ""}))
     members = [attrs.evolve(one, key=f"key of {one.id}") for one in EVERYTHING.members[:2]]
     told = attrs.evolve(EVERYTHING, network=network, members=tuple(members), secret=b"first")
@@ -153,7 +153,7 @@ def test_a_node_with_addresses_of_both_families_has_the_hardware_address_that_ot
     assert [one.mac for one in own] == [known.mac, known.mac]
 
 
-def test_a_cut_leads_to_the_tasks_that_are_reached_and_to_all_if_there_are_none() -> None:
+def test_partition_routes_to_reachable_tasks_or_to_all_if_none_are() -> None:
     view = NetworksView()
     view.learn([EVERYTHING], full=True)
     names, asker = Names(view), Asker(("net",))
@@ -191,7 +191,7 @@ def test_a_node_is_lost_and_found_after_several_answers_in_a_row() -> None:
     assert not reach.lost, "it is on no common network any more"
 
 
-def test_of_many_nodes_some_are_asked_in_each_turn() -> None:
+def test_reachability_probes_cover_all_nodes_over_several_rounds() -> None:
     reach, nodes = ReachabilityTracker(), [f"n{number}" for number in range(2 * ASKED_MAX + 1)]
     asked = [reach.turn(nodes, nodes) for _ in range(3)]
     assert [one for turn in asked for one in turn] == nodes

@@ -1,4 +1,4 @@
-"""What a node was told, and the rules that follow; choosing among tasks; the PROXY header."""
+"""Data plane rules from routing updates, load balancing, and the PROXY protocol header."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_published_port_leads_to_the_tasks_that_run() -> None:
     assert leads_to(told(web, Traffic(full=True))) == {}
 
 
-def test_a_changed_port_is_served_by_the_tasks_of_before() -> None:
+def test_changed_port_is_still_served_by_existing_tasks() -> None:
     old = backend("old", "web", (8080, 80))
     moved = told(Traffic(True, (frontend("web", (9090, 80)),), (), (old,)))
     assert leads_to(moved) == {9090: [("old", 80)]}
@@ -59,7 +59,7 @@ def test_one_number_is_two_ports_in_tcp_and_udp() -> None:
     assert list(data_plane(view)) == [Port("tcp", 5353), Port("udp", 5353)]
 
 
-def test_news_name_the_services_that_they_concern() -> None:
+def test_routing_update_returns_the_affected_services() -> None:
     view = told(Traffic(True, (frontend("a", (1, 1)), frontend("b", (2, 2)))))
     assert view.learn(Traffic(backends=(backend("t", "b", (2, 2)),))) == ("b",)
     assert view.learn(Traffic(removed_backends=("t", "unknown"))) == ("b",)
@@ -68,7 +68,7 @@ def test_news_name_the_services_that_they_concern() -> None:
 TARGETS = tuple(Target(id, "n1", "n1:2377", 80) for id in ("a", "b", "c"))
 
 
-def test_fewest_connections_first_then_in_turn() -> None:
+def test_balancer_uses_least_connections_then_round_robin() -> None:
     balancer = Balancer(TARGETS)
     chosen = [balancer.choose() for _ in range(6)]
     assert [one.task_id for one in chosen if one] == ["a", "b", "c", "a", "b", "c"]
@@ -107,7 +107,7 @@ def test_connections_outlive_the_rule() -> None:
         ("2001:db8::1", "::1", "21002420010db8" + "0" * 23 + "1" + "0" * 31 + "11f901f91"),
     ],
 )
-def test_proxy_header(client: str, server: str, tail: str) -> None:
+def test_proxy_protocol_header_is_encoded(client: str, server: str, tail: str) -> None:
     header = proxy_header((client, 8080), (server, 8081))
     assert header == SIGNATURE + bytes.fromhex("21" + tail)
 

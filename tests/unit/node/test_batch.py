@@ -35,7 +35,7 @@ SERVICE = ServiceSpec(
 KEY = CreateSecret(SecretSpec("key"), sealed(1))
 
 
-def test_a_service_names_what_is_made_with_it() -> None:
+def test_service_can_refer_to_objects_created_in_the_same_batch() -> None:
     desk = Desk()
     desk.ask(Together((CreateNetwork(NetworkSpec("back")), KEY, CreateService(SERVICE))))
     service = desk.store.by_name("service", "web")
@@ -44,7 +44,7 @@ def test_a_service_names_what_is_made_with_it() -> None:
     assert reference.secret_id == desk.store.by_name("secret", "key").id
 
 
-def test_one_that_is_refused_refuses_all_and_is_named() -> None:
+def test_one_rejected_request_rejects_the_batch_and_is_named() -> None:
     desk = Desk()
     steps = (CreateNetwork(NetworkSpec("back")), CreateService(SERVICE), KEY)
     with pytest.raises(Exception, match="malformed secret reference") as caught:
@@ -69,7 +69,7 @@ def test_payloads_beyond_an_entry_of_the_log_are_refused_at_once() -> None:
         Desk().ask(Together(steps))
 
 
-def test_managers_of_the_release_before_are_not_asked() -> None:
+def test_batch_is_rejected_while_older_managers_remain() -> None:
     with pytest.raises(FailedPrecondition, match=r"Together\.steps is not known to all managers"):
         formats.check_within(Together((KEY,)), 1)
     formats.check_within(Together((KEY,)), formats.FORMAT)

@@ -66,12 +66,12 @@ def test_the_token_alone_decides_the_role(token: str, role: Role) -> None:
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "worker toke", "wörker"])
-def test_a_wrong_token(token: str) -> None:
+def test_join_with_a_wrong_token_is_rejected(token: str) -> None:
     text = "A valid join token is necessary to join this cluster"
     refused(Desk(), JoinNode(token=token), InvalidArgument, text)
 
 
-def test_leaving() -> None:
+def test_leaving_marks_the_node_down_and_gives_up_its_membership() -> None:
     desk = Desk()
     worker, one, two = desk.node("w"), desk.node("m", manager=1), desk.node("n", manager=2)
     desk.ask(LeaveNode(worker.id))
@@ -88,7 +88,7 @@ def test_leaving() -> None:
     desk.ask(LeaveNode("gone"))
 
 
-def test_a_manager_that_left_stays_one_in_the_books_until_it_is_demoted() -> None:
+def test_manager_that_left_keeps_its_role_until_demoted() -> None:
     desk = Desk()
     desk.node("m", manager=1), desk.node("n", manager=2)
     desk.ask(LeaveNode("m", True))
@@ -112,7 +112,7 @@ def test_a_manager_that_left_stays_one_in_the_books_until_it_is_demoted() -> Non
 # -- settings of nodes
 
 
-def test_update_node() -> None:
+def test_update_node_changes_its_spec() -> None:
     desk = Desk()
     refused(desk, UpdateNode("x", 1, NodeSpec()), NotFound, "node x not found")
     node = desk.node("w")
@@ -122,7 +122,7 @@ def test_update_node() -> None:
     refused(desk, stale, OutOfSequence, "update out of sequence")
 
 
-def test_the_last_manager_stays_one() -> None:
+def test_last_manager_cannot_be_demoted() -> None:
     desk = Desk()
     one, two = desk.node("m", manager=1), desk.node("n", manager=2)
     desk.ask(UpdateNode("m", one.version, NodeSpec(desired_role=Role.WORKER)))
@@ -134,7 +134,7 @@ def test_the_last_manager_stays_one() -> None:
 # -- removal
 
 
-def test_remove_node() -> None:
+def test_removing_a_node_revokes_its_certificate() -> None:
     desk = Desk()
     refused(desk, RemoveNode("x"), NotFound, "node x not found")
     desk.node("m", manager=1)
@@ -176,7 +176,7 @@ def test_a_removed_node_stays_listed_for_as_long_as_its_certificate_may_last() -
 
 
 @pytest.mark.parametrize("state", [NodeState.UNKNOWN, NodeState.DISCONNECTED, NodeState.DOWN])
-def test_a_node_that_is_not_ready_may_go(state: NodeState) -> None:
+def test_node_that_is_not_ready_can_be_removed(state: NodeState) -> None:
     desk = Desk()
     desk.node("w", state)
     desk.ask(RemoveNode("w"))
@@ -213,7 +213,7 @@ def test_old_revocations_are_dropped() -> None:
 # -- what the leader's dispatcher asks
 
 
-def test_registration() -> None:
+def test_registration_marks_the_node_ready_and_updates_its_description() -> None:
     desk = Desk()
     description = NodeDescription(hostname="new")
     refused(desk, RegisterNode("x", description), NotFound, "node not found")
@@ -224,7 +224,7 @@ def test_registration() -> None:
     assert node.down_at == 0.0
 
 
-def test_node_states() -> None:
+def test_node_state_changes_are_recorded() -> None:
     desk = Desk()
     desk.node("w")
     desk.ask(SetNodeStates((("w", NodeState.DOWN, "heartbeat failure"), ("x", NodeState.DOWN, ""))))
@@ -244,7 +244,7 @@ def status(state: TaskState, **changes: Any) -> TaskStatus:
     return attrs.evolve(TaskStatus(state=state, at=5.0), **changes)
 
 
-def test_statuses() -> None:
+def test_task_status_reports_only_move_forward() -> None:
     desk = Desk()
     for id, node in (("mine", "w"), ("other", "v")):
         desk.put(
@@ -318,12 +318,12 @@ def settings(**changes: Any) -> SwarmSpec:
         ),
     ],
 )
-def test_settings_are_refused(spec: SwarmSpec, text: str) -> None:
+def test_invalid_swarm_settings_are_rejected(spec: SwarmSpec, text: str) -> None:
     desk = Desk()
     refused(desk, UpdateSwarm(desk.store.swarm.version, spec), InvalidArgument, text)
 
 
-def test_settings_tokens_and_keys() -> None:
+def test_swarm_update_changes_settings_tokens_and_the_unlock_key() -> None:
     desk = Desk()
     swarm = desk.store.swarm
     spec = settings(autolock=True, task_history_retention_limit=2)
@@ -358,6 +358,6 @@ def test_a_worker_may_leave_and_nothing_else() -> None:
     control.check_caller(worker, LeaveNode("w"))
 
 
-def test_a_request_that_is_none() -> None:
+def test_unknown_request_type_is_an_internal_error() -> None:
     with pytest.raises(Internal, match="no such request: str"):
         Desk().ask("create everything")

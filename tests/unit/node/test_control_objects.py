@@ -152,7 +152,7 @@ NETWORKS: dict[str, Refusal] = {
 
 
 @pytest.mark.parametrize("case", NETWORKS)
-def test_networks(case: str) -> None:
+def test_invalid_network_requests_are_rejected(case: str) -> None:
     assert_refused(Desk(), *NETWORKS[case])
 
 
@@ -191,7 +191,7 @@ def test_networks_count_from_the_first_pool_and_ingress_has_the_last() -> None:
     assert desk.store.by_name("network", "ingress").ipam[0].subnet == "10.30.255.192/26"
 
 
-def test_predefined_networks_stay() -> None:
+def test_predefined_networks_cannot_be_removed() -> None:
     desk = Desk()
     host = desk.store.by_name("network", "host")
     assert_refused(
@@ -202,7 +202,7 @@ def test_predefined_networks_stay() -> None:
     )
 
 
-def test_networks_in_use() -> None:
+def test_network_in_use_cannot_be_removed() -> None:
     desk = Desk()
     made = desk.ask(network())
     user = desk.ask(service(networks=(NetworkAttachmentConfig("net"),)))
@@ -226,7 +226,7 @@ def test_networks_in_use() -> None:
     assert desk.store.by_name("network", "net") is None
 
 
-def test_there_is_one_ingress() -> None:
+def test_only_one_ingress_network_may_exist() -> None:
     desk = Desk()
     old = desk.store.by_name("network", "ingress")
     another = network("other", ingress=True)
@@ -273,12 +273,12 @@ kinds = pytest.mark.parametrize("kind", CREATE)
         ("a b", BAD_NAME),
     ],
 )
-def test_names_of_payloads(kind: str, name: str, text: str) -> None:
+def test_invalid_secret_and_config_names_are_rejected(kind: str, name: str, text: str) -> None:
     assert_refused(Desk(), CREATE[kind](name, sealed()), InvalidArgument, text)
 
 
 @kinds
-def test_sizes_of_payloads(kind: str) -> None:
+def test_secret_and_config_sizes_are_limited(kind: str) -> None:
     desk = Desk()
     limit = LIMIT[kind]
     text = f"{kind} data must be larger than 0 and less than {limit} bytes"
@@ -308,7 +308,7 @@ def test_a_payload_is_unique_by_name_and_changes_labels_only(kind: str) -> None:
 
 
 @kinds
-def test_a_payload_in_use_stays(kind: str) -> None:
+def test_secret_or_config_in_use_cannot_be_removed(kind: str) -> None:
     desk = Desk()
     made = desk.ask(CREATE[kind]("key", sealed()))
     for name in ("a", "b"):
@@ -358,7 +358,7 @@ VOLUMES: dict[str, Refusal] = {
 
 
 @pytest.mark.parametrize("case", VOLUMES)
-def test_volumes(case: str) -> None:
+def test_invalid_volume_requests_are_rejected(case: str) -> None:
     assert_refused(Desk(), *VOLUMES[case])
 
 
@@ -376,7 +376,7 @@ def test_volumes(case: str) -> None:
         ("CapacityRange", {"limit_bytes": 1}),
     ],
 )
-def test_of_a_volume_little_may_change(field: str, changes: dict[str, Any]) -> None:
+def test_only_some_volume_fields_can_be_updated(field: str, changes: dict[str, Any]) -> None:
     desk = Desk()
     made = desk.ask(CreateVolume(volume()))
     body = UpdateVolume(made.id, made.version, volume(**changes))
@@ -388,7 +388,7 @@ def test_of_a_volume_little_may_change(field: str, changes: dict[str, Any]) -> N
     assert_refused(desk, stale, OutOfSequence, "update out of sequence")
 
 
-def test_removing_volumes() -> None:
+def test_volume_is_removed_at_once_or_marked_pending_delete() -> None:
     desk = Desk()
     text = "volume VOL already exists"
     unmade = desk.ask(CreateVolume(volume()))
@@ -460,11 +460,11 @@ CUSTOM: dict[str, Refusal] = {
 
 
 @pytest.mark.parametrize("case", CUSTOM)
-def test_custom_objects(case: str) -> None:
+def test_invalid_custom_object_requests_are_rejected(case: str) -> None:
     assert_refused(Desk(), *CUSTOM[case])
 
 
-def test_the_life_of_a_custom_object() -> None:
+def test_custom_object_is_created_updated_and_removed() -> None:
     desk = Desk()
     extension = desk.ask(CreateExtension(ExtensionSpec(name="kind")))
     again = CreateExtension(ExtensionSpec(name="Kind"))

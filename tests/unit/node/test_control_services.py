@@ -230,7 +230,7 @@ REFUSED: dict[str, tuple[ServiceSpec, type[SwarmError], str]] = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_create_is_refused(case: str) -> None:
+def test_invalid_create_is_rejected_without_changing_the_store(case: str) -> None:
     spec, error, text = REFUSED[case]
     desk = Desk()
     before = desk.store.digest()
@@ -252,7 +252,7 @@ def test_update_is_refused_for_the_same_reasons(case: str) -> None:
     assert desk.store.service(service.id) == service
 
 
-def test_a_constraint_that_cannot_be_read() -> None:
+def test_malformed_constraint_is_rejected() -> None:
     with pytest.raises(SwarmError) as caught:
         Desk().ask(CreateService(service_spec("web", image="web", constraints=["node.role"])))
     assert "node.role" in str(caught.value) or "constraint" in str(caught.value)
@@ -281,7 +281,7 @@ def test_names_are_unique_whatever_their_case(name: str) -> None:
     )
 
 
-def test_update_renames_and_modes() -> None:
+def test_update_cannot_change_the_name_or_mode() -> None:
     desk = Desk()
     service = desk.ask(CreateService(web()))
 
@@ -299,7 +299,7 @@ def test_update_renames_and_modes() -> None:
     assert str(error) == "renaming services is not supported"
 
 
-def test_versions_are_compared() -> None:
+def test_update_with_a_stale_version_is_rejected() -> None:
     desk = Desk()
     service = desk.ask(CreateService(web()))
     changed = desk.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
@@ -313,7 +313,7 @@ def test_versions_are_compared() -> None:
             desk.ask(body)
 
 
-def test_what_the_orchestrator_writes_puts_nobody_out_of_sequence() -> None:
+def test_orchestrator_writes_do_not_make_an_update_out_of_sequence() -> None:
     desk = Desk()
     seen = desk.ask(CreateService(web()))
     status = UpdateStatus(UpdateState.UPDATING, "update in progress", 1.0)
@@ -334,7 +334,7 @@ def test_what_the_orchestrator_writes_puts_nobody_out_of_sequence() -> None:
     desk.ask(UpdateService(seen.id, back.version, web(mode=Replicated(3))))
 
 
-def test_roll_back() -> None:
+def test_rollback_swaps_the_current_and_previous_spec() -> None:
     desk = Desk()
     service = desk.ask(CreateService(web()))
     with pytest.raises(FailedPrecondition) as caught:
@@ -359,7 +359,7 @@ def test_rolling_back_a_job_runs_it_anew() -> None:
     assert back.update_status is None
 
 
-def test_no_way_back_to_a_port_that_another_service_has_now() -> None:
+def test_rollback_to_a_port_now_in_use_is_rejected() -> None:
     desk = Desk()
     first = desk.ask(CreateService(ports(PortConfig(80, 8080))))
     moved = desk.ask(UpdateService(first.id, first.version, web()))
@@ -381,13 +381,13 @@ def test_no_way_back_to_a_port_that_another_service_has_now() -> None:
         (RemoveTask("nope"), "task nope not found"),
     ],
 )
-def test_what_does_not_exist(body: Any, text: str) -> None:
+def test_missing_objects_raise_not_found(body: Any, text: str) -> None:
     with pytest.raises(NotFound) as caught:
         Desk().ask(body)
     assert str(caught.value) == text
 
 
-def test_a_task_may_be_forgotten() -> None:
+def test_task_can_be_removed() -> None:
     desk = Desk()
     desk.put(Task(id="t", spec=TaskSpec(container=IMAGE), service_id="s", slot=1))
     desk.ask(RemoveTask("t"))

@@ -106,7 +106,7 @@ CASES: dict[str, tuple[type | None, Store]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_outcome(case: str) -> None:
+def test_service_state_determines_the_convergence_outcome(case: str) -> None:
     expected, store = CASES[case]
     seen = store.service("s")
     assert seen is not None
@@ -128,7 +128,7 @@ def test_monitored_waits_for_the_last_period() -> None:
     assert isinstance(found, Converged)
 
 
-def test_a_spec_that_went_back_is_a_failed_update() -> None:
+def test_rolled_back_spec_is_reported_as_a_failed_update() -> None:
     """Whoever waited for version 7 and finds 5 was rolled back; who came later was not."""
     back = service(1, update_status=status(UpdateState.ROLLBACK_COMPLETED, "rollback completed"))
     store = store_of(back, task(1))
@@ -149,7 +149,7 @@ def test_global_services_want_a_task_on_each_node_that_fits() -> None:
     assert isinstance(Watcher(everywhere).look(down), Converged)
 
 
-def test_a_removed_service_and_a_late_one() -> None:
+def test_removed_service_and_timeout_give_descriptive_errors() -> None:
     watcher = Watcher(service())
     with pytest.raises(NotFound, match="service s not found"):
         watcher.look(Store())

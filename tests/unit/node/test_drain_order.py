@@ -14,7 +14,7 @@ def order(word: str) -> NodeSpec:
     return NodeSpec(labels={DRAIN_ORDER: word})
 
 
-def test_a_wrong_order_is_refused_and_a_new_one_while_some_managers_do_not_know_it() -> None:
+def test_drain_order_label_is_validated_and_needs_upgraded_managers() -> None:
     for word in ("start-first", "stop-first"):
         check_drain_order(order(word), NodeSpec(), FORMAT)
     with pytest.raises(InvalidArgument, match="expected stop-first or start-first, not 'first'"):

@@ -70,7 +70,9 @@ def test_queued_requests_are_told_that_they_were_not_applied(bench: Bench) -> No
     assert_applied_once(bench, "first")
 
 
-def test_decided_but_not_proposed(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_decided_but_not_proposed_is_not_applied(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     leader = bench["m1"]
     leadership, reconcilers = leader.leadership, leader.leadership.reconcilers
     version = leader.store.version
@@ -88,7 +90,7 @@ def test_decided_but_not_proposed(bench: Bench, monkeypatch: pytest.MonkeyPatch)
     assert_applied_once(bench, "r")
 
 
-def test_an_office_lost_at_a_tick_opens_no_turn(bench: Bench) -> None:
+def test_leadership_lost_at_a_tick_opens_no_turn(bench: Bench) -> None:
     """The tick at which the replica steps down may be the moment of something that is due, too."""
     leader = bench["m1"]
     leadership, replica = leader.leadership, leader.node.manager.replica
@@ -105,7 +107,7 @@ def test_an_office_lost_at_a_tick_opens_no_turn(bench: Bench) -> None:
     bench.check()
 
 
-def test_a_follower_that_slept_does_not_take_the_others_for_lost(bench: Bench) -> None:
+def test_suspended_follower_does_not_consider_its_peers_unreachable(bench: Bench) -> None:
     """Else a command would be refused at once, as if no majority were up."""
     bench.crash("m1")
     follower = bench["m2"]
@@ -119,7 +121,9 @@ def test_a_follower_that_slept_does_not_take_the_others_for_lost(bench: Bench) -
 
 @pytest.mark.parametrize("synced", [False, True], ids=["proposed", "persisted locally"])
 @pytest.mark.parametrize("crashes", [False, True], ids=["cut off", "crashed"])
-def test_proposed_and_not_replicated(bench: Bench, synced: bool, crashes: bool) -> None:
+def test_entry_proposed_but_not_replicated_is_discarded(
+    bench: Bench, synced: bool, crashes: bool
+) -> None:
     """The entry is in one log only, on disk or not: the others go on without it."""
     leader = bench["m1"]
     leadership, reconcilers = leader.leadership, leader.leadership.reconcilers
@@ -147,7 +151,7 @@ def test_proposed_and_not_replicated(bench: Bench, synced: bool, crashes: bool) 
     assert first.version > leadership.term, "written by the new leader"
 
 
-def test_persisted_locally_then_the_same_member_leads_again(bench: Bench) -> None:
+def test_locally_persisted_entry_commits_once_after_reelection(bench: Bench) -> None:
     """It lost leadership, but the entry was in its log: its next term commits it, decoded."""
     leader = bench["m1"]
     leadership, reconcilers = leader.leadership, leader.leadership.reconcilers
@@ -165,7 +169,7 @@ def test_persisted_locally_then_the_same_member_leads_again(bench: Bench) -> Non
     assert assert_applied_once(bench, "r").version >= version
 
 
-def test_replicated_to_one_follower(bench: Bench) -> None:
+def test_entry_replicated_to_one_follower_is_applied_once(bench: Bench) -> None:
     """Only that follower can win now; it commits the entry, and a retry finds the record."""
     leader = bench["m1"]
     bench.is_lost = lambda letter: is_append(letter) and letter.to == "m3"
@@ -184,7 +188,7 @@ def test_replicated_to_one_follower(bench: Bench) -> None:
     assert assert_applied_once(bench, "r").id == service.id
 
 
-def test_committed_but_the_leader_does_not_know(bench: Bench) -> None:
+def test_entry_committed_without_the_leader_knowing_is_applied_once(bench: Bench) -> None:
     leader = bench["m1"]
     bench.is_held = lambda letter: letter.to == "m1"
     token = bench.send("m1", WEB, "r")
@@ -199,7 +203,7 @@ def test_committed_but_the_leader_does_not_know(bench: Bench) -> None:
     assert len([one for one in leader.commits if one.version == service.version]) <= 1
 
 
-def test_settled_but_the_answer_is_lost(bench: Bench) -> None:
+def test_retry_after_a_lost_answer_is_applied_once(bench: Bench) -> None:
     """The follower's caller is told that the outcome is unknown; a retry finds it done."""
     bench.is_lost = lambda letter: type(letter.message).__name__ == "ForwardReply"
     token = bench.send("m3", WEB, "r")

@@ -266,7 +266,7 @@ def furnished() -> Desk:
 
 
 @pytest.mark.parametrize("case", ASKED)
-def test_it_is_refused_as_recorded(case: str) -> None:
+def test_request_is_rejected_as_recorded(case: str) -> None:
     code, text = RECORDED[case]
     desk = furnished()
     body = ASKED[case](desk)
@@ -284,6 +284,6 @@ def test_a_config_may_have_a_driver_and_then_needs_no_data() -> None:
     assert made.payload is None
 
 
-def test_every_refusal_is_asked_or_said_not_to_be() -> None:
+def test_every_recorded_error_is_tested_or_exempted() -> None:
     assert not set(ASKED) & ELSEWHERE
     assert set(ASKED) | ELSEWHERE == set(RECORDED)

@@ -93,7 +93,7 @@ def test_a_follower_that_installed_a_snapshot_can_lead() -> None:
 
 
 @pytest.mark.parametrize("interval", [0, 4, 10_000])
-def test_everything_comes_back_from_disk(interval: int) -> None:
+def test_single_manager_recovers_its_state_from_disk(interval: int) -> None:
     """One manager alone: what was confirmed is there again, from snapshot and log."""
     bench = Bench.formed(1, spec=small_log(interval))
     create(bench, *numbered(0, 10))
@@ -128,7 +128,7 @@ def test_all_managers_crash_and_come_back() -> None:
     bench.check()
 
 
-def test_what_was_not_synced_is_lost_and_nobody_misses_it() -> None:
+def test_unsynced_writes_lost_in_a_crash_are_replicated_again() -> None:
     bench = Bench.formed(3)
     bench["m3"].is_disk_held = True
     create(bench, "web")
@@ -140,7 +140,7 @@ def test_what_was_not_synced_is_lost_and_nobody_misses_it() -> None:
     bench.check()
 
 
-def test_snapshots_are_cut_and_put_together() -> None:
+def test_snapshots_are_split_and_reassembled() -> None:
     bench = Bench.formed(1)
     create(bench, *numbered(0, 500))
     store = bench["m1"].store
@@ -157,7 +157,7 @@ def test_snapshots_are_cut_and_put_together() -> None:
         restore([whole[:-3]])
 
 
-def test_the_node_remembers_itself() -> None:
+def test_node_record_is_saved_and_round_trips() -> None:
     bench = Bench.formed(2, 1)
     record = bench["m2"].disk.record
     assert record is not None
@@ -171,18 +171,18 @@ def test_the_node_remembers_itself() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[]", b"\xff", b'{"format": 1, "node_id": 3}'])
-def test_a_record_that_cannot_be_read(data: bytes) -> None:
+def test_corrupt_node_record_is_rejected(data: bytes) -> None:
     with pytest.raises(InvalidArgument, match="cannot be read"):
         NodeRecord.from_bytes(data)
 
 
-def test_a_record_of_another_format() -> None:
+def test_node_record_of_an_unknown_format_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="format 2, this version reads 1"):
         NodeRecord.from_bytes(b'{"format": 2}')
 
 
 @pytest.mark.parametrize("syncs", range(8))
-def test_a_founder_that_crashes_while_founding(syncs: int) -> None:
+def test_crash_during_init_leaves_a_swarm_or_halts_the_node(syncs: int) -> None:
     """Either the swarm is there, or the node says that it never was and stops."""
     bench = Bench()
     station = bench.found("m1", is_disk_held=True)
@@ -205,7 +205,7 @@ def test_a_founder_that_crashes_while_founding(syncs: int) -> None:
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
-def test_a_manager_with_an_older_copy_of_its_log_ends(changes_leader: bool) -> None:
+def test_manager_with_a_rolled_back_log_halts(changes_leader: bool) -> None:
     bench = Bench.formed(3)
     bench.crash("m3")
     copy = deepcopy(bench["m3"].disk)

@@ -1,4 +1,4 @@
-"""Who answers: the leader, a follower on its behalf, or nobody, and then with the reason."""
+"""Request routing: the leader answers, a follower forwards, or the error gives the reason."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_nobody_else_may_answer_for_the_leader() -> None:
     assert bench.answer("m2", token)[0].spec.name == "web"
 
 
-def test_strangers_are_not_heard() -> None:
+def test_messages_from_non_members_are_ignored() -> None:
     bench = Bench.formed(1)
     request = ForwardRequest(1, _request(bench["m1"]))
     for identity in (None, Identity("x", Role.MANAGER, "another swarm")):
@@ -113,7 +113,7 @@ def _request(station: Station):
 
 
 @pytest.mark.parametrize("ask", [lambda b: b.send("w1", service("web")), lambda b: b.read("w1")])
-def test_a_worker_refuses(ask: Callable[[Bench], int]) -> None:
+def test_worker_rejects_control_requests(ask: Callable[[Bench], int]) -> None:
     bench = Bench.formed(1, 1)
     error = bench.error("w1", ask(bench))
     assert isinstance(error, FailedPrecondition)
@@ -122,7 +122,7 @@ def test_a_worker_refuses(ask: Callable[[Bench], int]) -> None:
         _ = bench["w1"].store
 
 
-def test_what_a_worker_asks_through_a_manager_is_checked() -> None:
+def test_worker_requests_through_a_manager_are_authorized() -> None:
     from pyswarm.model import Request
     from pyswarm.node import Call
 
@@ -139,7 +139,7 @@ def test_what_a_worker_asks_through_a_manager_is_checked() -> None:
 # -- no leader
 
 
-def test_without_a_leader_the_reason_comes_at_once() -> None:
+def test_request_without_a_leader_fails_at_once_with_the_reason() -> None:
     bench = Bench.formed(3)
     bench.crash("m1")
     bench.crash("m2")
@@ -228,7 +228,7 @@ def test_a_deposed_leader_never_answers_a_stale_read() -> None:
     assert bench["m1"].store.count("service") == 1
 
 
-def test_a_read_that_nobody_proves_is_refused_in_time() -> None:
+def test_unconfirmed_read_times_out() -> None:
     bench = Bench.formed(3)
     bench.is_lost = lambda letter: (
         type(getattr(letter.message, "message", None)).__name__

@@ -97,7 +97,7 @@ def running(store, name):
     "fault",
     [in_replicas, in_addresses, in_placement, no_fixed_point, entry_too_large, invalid_string],
 )
-def test_the_offender_is_set_aside_until_an_update_repairs_it(monkeypatch, fault):
+def test_failing_object_is_set_aside_until_an_update_repairs_it(monkeypatch, fault):
     fault(monkeypatch)
     bench = Bench.formed(1)
     leader = bench["m1"]

@@ -30,7 +30,9 @@ def service(name: str, replicas: int = 1) -> CreateService:
     return CreateService(service_spec(name, image="web", replicas=replicas))
 
 
-def test_a_request_that_breaks_harms_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_that_raises_does_not_affect_other_requests(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     bench = Bench.formed(1)
     leader = bench["m1"]
     term = leader.leadership.term
@@ -94,7 +96,7 @@ def test_ten_thousand_replicas_take_several_turns_and_the_caller_waits_for_one()
     assert slots == set(range(1, 10_001))
 
 
-def test_what_arrives_meanwhile_shares_the_next_turn() -> None:
+def test_requests_arriving_during_a_turn_share_the_next_one() -> None:
     bench = Bench.formed(1)
     leader = bench["m1"]
     leader.is_disk_held = True
@@ -184,7 +186,7 @@ def test_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     assert error.outcome == "not_applied"
 
 
-def test_a_disk_that_fails_costs_the_office_and_is_tried_again() -> None:
+def test_disk_failure_ends_leadership_and_the_write_is_retried() -> None:
     bench = Bench.formed(3)
     leader = bench["m1"]
     leader.is_disk_held = True
@@ -203,7 +205,7 @@ def test_a_disk_that_fails_costs_the_office_and_is_tried_again() -> None:
     assert len(leader.unsynced) > writes, "it is asked to write again"
 
 
-def test_the_disk_s_answer_for_a_former_seat_means_nothing() -> None:
+def test_disk_result_for_a_former_membership_is_ignored() -> None:
     bench = Bench.formed(3)
     leader = bench["m1"]
     leader.is_disk_held = True

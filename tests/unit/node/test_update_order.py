@@ -46,7 +46,7 @@ def update(desk: Desk, service: Service, **changes: Any) -> Service:
         {"replicas": 2, "constraints": ["node.role==worker"]},
     ],
 )
-def test_refused_with_the_hint(service: dict[str, Any]) -> None:
+def test_start_first_that_would_deadlock_is_rejected_with_a_hint(service: dict[str, Any]) -> None:
     desk, created = desk_with(service)
     before = desk.store.service(created.id)
     with pytest.raises(FailedPrecondition) as caught:
@@ -73,13 +73,15 @@ def test_refused_with_the_hint(service: dict[str, Any]) -> None:
         pytest.param({"ports": ["80@host"]}, 2, 2, {"image": "two"}, id="a chosen port"),
     ],
 )
-def test_allowed(service: dict[str, Any], nodes: int, on: int, changes: dict[str, Any]) -> None:
+def test_start_first_is_allowed_where_it_can_proceed(
+    service: dict[str, Any], nodes: int, on: int, changes: dict[str, Any]
+) -> None:
     desk, created = desk_with(service, nodes, on)
     update(desk, created, **changes)
 
 
 @pytest.mark.parametrize("availability", [Availability.DRAIN, Availability.PAUSE])
-def test_a_node_that_takes_nothing_is_not_free(availability: Availability) -> None:
+def test_unavailable_node_does_not_count_as_free(availability: Availability) -> None:
     desk, created = desk_with({"replicas": 2})
     free = desk.node("n3")
     desk.put(replace(free, spec=replace(free.spec, availability=availability)))
@@ -87,7 +89,7 @@ def test_a_node_that_takes_nothing_is_not_free(availability: Availability) -> No
         update(desk, created, image="two")
 
 
-def test_the_rollback_of_a_failure_counts_too() -> None:
+def test_rollback_order_is_checked_too() -> None:
     desk, created = desk_with(
         {"replicas": 2, "update_order": "stop-first", "rollback_order": "start-first"}
     )
@@ -109,7 +111,7 @@ def test_the_rollback_of_a_failure_counts_too() -> None:
         ([], UpdateOrder.START_FIRST),
     ],
 )
-def test_auto(ports: list[str], order: UpdateOrder) -> None:
+def test_auto_order_is_resolved_from_the_spec(ports: list[str], order: UpdateOrder) -> None:
     spec = service_spec("web", ports=ports, update_order="auto")
     assert spec.update is not None
     assert spec.update.order is order

@@ -83,7 +83,7 @@ def test_a_new_field_waits_for_the_last_manager(
     bench.check()
 
 
-def test_what_the_leader_writes_by_itself_keeps_to_it(versions: Versions) -> None:
+def test_leader_generated_writes_respect_the_swarm_format(versions: Versions) -> None:
     bench = Bench.formed(1)
     store = bench["m1"].store
     tx = store.begin(store.version + 1, bench.now)

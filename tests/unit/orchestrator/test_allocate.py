@@ -56,7 +56,7 @@ def test_user_networks_count_from_the_first_pool_and_ingress_takes_the_last() ->
     assert (one.driver_state[VXLAN_OPTION], two.driver_state[VXLAN_OPTION]) == ("4097", "4098")
 
 
-def test_what_no_pool_can_serve_is_refused() -> None:
+def test_network_that_no_pool_can_serve_is_rejected() -> None:
     world = World(pools=("10.20.0.0/28",), subnet_size=29)
     world.network("a")
     with pytest.raises(PoolExhausted, match=r"10\.20\.0\.0/28"):
@@ -70,7 +70,7 @@ def test_what_no_pool_can_serve_is_refused() -> None:
     assert bridge.ipam == () and not bridge.driver_state
 
 
-def test_order_in_a_fresh_subnet() -> None:
+def test_fresh_subnet_allocates_gateway_service_tasks_then_nodes() -> None:
     """Gateway .1, the service's address .2, its tasks .3 and on, then the nodes'."""
     world = World(2)
     world.network("a")
@@ -107,7 +107,7 @@ def test_ended_tasks_give_their_addresses_back_and_balancers_go() -> None:
     assert [a.network_id for a in world.store.node("n1").attachments] == ["ingress"]  # type: ignore[union-attr]
 
 
-def test_exhausted_network_serves_who_waits_when_something_is_freed() -> None:
+def test_exhausted_network_serves_waiting_services_when_addresses_are_freed() -> None:
     world = World(1, subnet_size=29)
     world.network("a")
     first = world.create(a_spec("first", replicas=3, networks=on("a")))
@@ -120,7 +120,7 @@ def test_exhausted_network_serves_who_waits_when_something_is_freed() -> None:
     assert len(world.live(second)) == 1
 
 
-def test_of_those_who_wait_for_an_address_services_come_first() -> None:
+def test_waiting_services_get_addresses_before_waiting_tasks() -> None:
     """Whoever leads: the harness lets a new leader decide each turn as well."""
     world = World(3)
     network = world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
@@ -162,7 +162,7 @@ def test_dnsrr_has_no_virtual_address_and_comes_back_with_a_new_one() -> None:
     assert vips(world, service_id).keys() == before.keys()
 
 
-def test_ingress_comes_first() -> None:
+def test_ingress_is_the_first_attachment() -> None:
     world = World()
     world.network("a")
     service_id = world.create(a_spec(replicas=1, networks=on("a"), ports=[PortConfig(80)]))
@@ -233,7 +233,7 @@ def check(world: World, spec: ServiceSpec, service_id: str) -> None:
         ("host", "host", ""),
     ],
 )
-def test_port_conflicts(mine: str, theirs: str, text: str) -> None:
+def test_port_conflict_names_the_owning_service(mine: str, theirs: str, text: str) -> None:
     world = World()
     world.create(
         a_spec("other", replicas=0, ports=[PortConfig(80, 8080, publish_mode=PublishMode(theirs))])
@@ -250,14 +250,14 @@ def test_port_conflicts(mine: str, theirs: str, text: str) -> None:
     check(world, a_spec("mine", ports=[PortConfig(80, 8080, Protocol.UDP)]), "")
 
 
-def test_chosen_port_conflicts_too() -> None:
+def test_dynamically_assigned_port_conflicts_too() -> None:
     world = World()
     world.create(a_spec("other", replicas=0, ports=[PortConfig(80)]))
     with pytest.raises(PortInUse):
         check(world, a_spec("mine", ports=[PortConfig(80, 30000)]), "")
 
 
-def test_a_port_that_cannot_be_had_keeps_no_other() -> None:
+def test_unallocatable_port_does_not_reserve_the_other_ports() -> None:
     """Docker takes a service with a port that there is none of; its tasks stay new."""
     world = World(1)
     impossible = (PortConfig(80, 8080), PortConfig(81, 70_000))
@@ -276,7 +276,7 @@ def test_a_port_that_cannot_be_had_keeps_no_other() -> None:
     assert len(world.live(second)) == len(world.live(third)) == 1
 
 
-def test_who_waited_for_a_port_that_is_not_wanted_any_more_waits_no_more() -> None:
+def test_tasks_stop_waiting_when_the_unavailable_port_is_removed() -> None:
     world = World(2)
     slow = UpdateConfig(parallelism=1, delay=1000.0)
     spec = a_spec(replicas=2, ports=[PortConfig(80, 70_000)], update=slow)
@@ -319,7 +319,7 @@ def test_network_removed_takes_the_balancers_along() -> None:
     assert {a.network_id for n in world.store.nodes() for a in n.attachments} == {"ingress"}
 
 
-def test_given_addresses_and_ipv6() -> None:
+def test_requested_addresses_and_ipv6_are_allocated() -> None:
     world = World()
     ipam = IPAMOptions(configs=(IPAMConfig(subnet="fd00:1::/64"), IPAMConfig(subnet="10.9.0.0/24")))
     world.network("a", ipv6=True, ipam=ipam)
@@ -330,7 +330,7 @@ def test_given_addresses_and_ipv6() -> None:
     assert attachment.aliases == ("db",)
 
 
-def test_service_is_shared_not_copied() -> None:
+def test_tasks_share_the_spec_object_of_their_service() -> None:
     world = World()
     service: Service = world.service(world.create(a_spec(replicas=3)))
     assert all(task.spec is service.spec.task for task in world.tasks(service.id))

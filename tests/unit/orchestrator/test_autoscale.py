@@ -1,4 +1,4 @@
-"""What a rule's answer leads to, and what the rule by CPU use answers."""
+"""Autoscaling: how a rule's result is applied, and the results of the CPU rule."""
 
 from __future__ import annotations
 
@@ -30,11 +30,13 @@ def load(share: float | None, running: int = 4) -> Load:
         (1.0, 3, None),  # the fourth is about to help
     ],
 )
-def test_by_cpu(share: float | None, running: int, expected: object) -> None:
+def test_cpu_rule_computes_the_desired_replicas(
+    share: float | None, running: int, expected: object
+) -> None:
     assert by_cpu()(load(share, running)) == expected
 
 
-def test_the_share_is_of_what_a_task_may_use() -> None:
+def test_cpu_share_is_relative_to_the_task_allowance() -> None:
     found = load_of(WEB, {"a": 0.5, "b": 0.25}, {"a": 10, "b": 30}, 2)
     assert (found.cpu, found.cpu_share, found.memory) == (0.375, 0.75, 20)
     spec = service_spec("web", image="web", replicas=4)
@@ -54,19 +56,19 @@ def test_the_share_is_of_what_a_task_may_use() -> None:
         (10**400, (8, f"the rule returned {10**400}, and max is 8"[:REASON_MAX])),
     ],
 )
-def test_answers(answer: object, expected: object) -> None:
+def test_rule_result_is_clamped_and_rate_limited(answer: object, expected: object) -> None:
     limits = ScalingLimits(2, 8, 60.0)
     assert limits.choose(load(None), answer, 60.0) == expected
     assert limits.choose(load(None), answer, 59.0) is None
 
 
 @pytest.mark.parametrize("answer", ["many", True, float("nan"), float("inf"), (1, 2, 3), [4]])
-def test_answers_that_are_no_number(answer: Any) -> None:
+def test_non_numeric_rule_result_is_rejected(answer: Any) -> None:
     with pytest.raises(InvalidArgument, match="the scaling rule returned"):
         ScalingLimits(2, 8, 60.0).choose(load(None), answer, 60.0)
 
 
 @pytest.mark.parametrize(("low", "high"), [(5, 4), (-1, 4), (1, True), (1, 2.5), ("1", 4)])
-def test_wrong_limits(low: Any, high: Any) -> None:
+def test_invalid_limits_are_rejected(low: Any, high: Any) -> None:
     with pytest.raises(InvalidArgument):
         ScalingLimits(low, high, 60.0)

@@ -16,7 +16,7 @@ STEPS = st.one_of(
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(STEPS, max_size=40))
-def test_it_is_a_sorted_set(steps: list[tuple[str, list[int]]]) -> None:
+def test_backlog_behaves_like_a_sorted_set(steps: list[tuple[str, list[int]]]) -> None:
     backlog: Backlog[int] = Backlog()
     model: set[int] = set()
     for what, keys in steps:
@@ -47,7 +47,7 @@ class Compared(int):
         return int(self) < int(other)
 
 
-def test_taking_a_few_does_not_look_at_the_rest() -> None:
+def test_popping_a_few_items_does_not_sort_the_rest() -> None:
     backlog: Backlog[int] = Backlog()
     backlog.update(Compared(number * 7919 % 10_007) for number in range(10_000))
     backlog.first()

@@ -23,7 +23,7 @@ def pauses(world: World) -> list[int]:
     return [round(start - end) for end, start in zip(ends, starts[1:], strict=False)]
 
 
-def test_each_pause_is_longer_whoever_leads() -> None:
+def test_restart_delay_grows_across_leader_changes() -> None:
     world = World(2)
     world.programs["app:1"] = CRASH
     world.create(a_spec())
@@ -35,7 +35,7 @@ def test_each_pause_is_longer_whoever_leads() -> None:
     assert expected == sorted(expected)
 
 
-def test_a_delay_of_its_own_stays_as_it_is() -> None:
+def test_explicit_restart_delay_does_not_grow() -> None:
     world = World(1)
     world.programs["app:1"] = CRASH
     world.create(a_spec(restart=RestartPolicy(delay=2.0)))
@@ -43,7 +43,7 @@ def test_a_delay_of_its_own_stays_as_it_is() -> None:
     assert set(pauses(world)) == {2}
 
 
-def test_what_ends_well_is_not_held_back() -> None:
+def test_successful_exit_causes_no_back_off() -> None:
     world = World(1)
     world.programs["app:1"] = Program(prepare=0.0, start=0.0, ends_after=1.0)
     world.create(a_spec(restart=RestartPolicy(RestartCondition.ANY)))
@@ -52,7 +52,7 @@ def test_what_ends_well_is_not_held_back() -> None:
     assert len(starts) == 11  # every 6 s
 
 
-def test_a_steady_task_or_another_spec_begins_anew() -> None:
+def test_stable_task_or_new_spec_resets_the_back_off() -> None:
     world = World(1)
     world.programs["app:1"] = CRASH
     service_id = world.create(a_spec())
@@ -70,7 +70,7 @@ def test_a_steady_task_or_another_spec_begins_anew() -> None:
     assert world.tasks(service_id)[-1].failed_before == 1
 
 
-def test_everybody_hears_of_it() -> None:
+def test_back_off_is_shown_in_notes_and_explanations() -> None:
     world = World(1)
     world.programs["app:1"] = CRASH
     service_id = world.create(a_spec())

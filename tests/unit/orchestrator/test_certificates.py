@@ -87,14 +87,14 @@ def status(node: Node) -> str:
     return node.certificate.status if node.certificate is not None else ""
 
 
-def test_without_a_rotation_nobody_is_asked() -> None:
+def test_no_renewal_is_requested_without_a_rotation() -> None:
     world = Rotating()
     world.pass_time(10.0)
     assert world.asked == []
     assert world.root == OLD
 
 
-def test_all_are_asked_and_the_last_answer_ends_it() -> None:
+def test_rotation_completes_when_the_last_node_renews() -> None:
     world = Rotating()
     world.begin()
     assert world.asked == ["n1", "n2", "n3"]
@@ -115,7 +115,7 @@ def test_all_are_asked_and_the_last_answer_ends_it() -> None:
     )
 
 
-def test_thirty_a_round() -> None:
+def test_renewals_are_requested_in_limited_rounds() -> None:
     world = Rotating(nodes=70)
     world.begin()
     assert len(world.asked) == NODES_PER_ROUND
@@ -143,7 +143,7 @@ def test_a_node_that_is_down_is_waited_for_and_asked_when_it_comes_back() -> Non
     assert world.root.rotation is None
 
 
-def test_removing_the_node_that_is_down_ends_it() -> None:
+def test_removing_a_down_node_completes_the_rotation() -> None:
     world = Rotating()
     world.write("n2", state=NodeState.DOWN)
     world.begin()
@@ -152,7 +152,7 @@ def test_removing_the_node_that_is_down_ends_it() -> None:
     assert world.root.cert == b"new root"
 
 
-def test_another_one_begun_midway_asks_all_again() -> None:
+def test_second_rotation_requests_all_renewals_again() -> None:
     world = Rotating()
     world.begin("first")
     world.renew("n1", "n2")
@@ -162,7 +162,7 @@ def test_another_one_begun_midway_asks_all_again() -> None:
     assert world.root.cert == b"second root"
 
 
-def test_one_that_is_called_off_asks_nobody_any_more() -> None:
+def test_cancelled_rotation_requests_no_more_renewals() -> None:
     world = Rotating()
     world.begin()
     world.renew("n1")
@@ -191,7 +191,7 @@ def test_nodes_without_certificates_need_none() -> None:
     assert world.root.cert == b"new root"
 
 
-def test_what_a_nodes_report_means() -> None:
+def test_tls_status_follows_the_nodes_report() -> None:
     root = replace(OLD, rotation=successor("new"))
     assert OLD.tls_status(OLD.tls) == "Ready"
     assert root.tls_status(OLD.tls) == "Needs Rotation"

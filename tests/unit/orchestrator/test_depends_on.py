@@ -57,7 +57,7 @@ def test_a_job_is_waited_for_until_it_is_completed() -> None:
 
 
 @pytest.mark.parametrize("change", ["removed", "scaled to nothing"])
-def test_what_never_comes_is_not_waited_for(change: str) -> None:
+def test_dependency_that_can_never_be_met_is_not_awaited(change: str) -> None:
     world = World()
     db, web = two(world)
     if change == "removed":

@@ -1,4 +1,4 @@
-"""The enforcer: who must leave a node that changed."""
+"""The constraint enforcer evicts tasks that no longer fit a changed node."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def service(placement: Placement) -> Service:
     return Service("s", ServiceSpec("web", TaskSpec(ContainerSpec("i"), placement=placement)))
 
 
-def test_a_label_that_is_taken_away() -> None:
+def test_removing_a_node_label_evicts_constrained_tasks() -> None:
     swarm = Swarm(node(), task("t"), task("free", Placement()), service(ZONE))
     assert swarm.turn(node("b")) == ["t"]
     assert swarm.turn(node("c")) == []
@@ -95,18 +95,18 @@ def test_tasks_that_are_over_are_left_alone(more: dict[str, Any]) -> None:
     assert Swarm(node(), task("t", **more)).turn(node("b")) == []
 
 
-def test_who_relaxed_a_constraint_loses_no_task_by_it() -> None:
+def test_relaxed_constraint_applies_to_existing_tasks() -> None:
     swarm = Swarm(node(), task("t"), service(Placement()))
     assert swarm.turn(node("b")) == []
     assert swarm.turn(service(Placement(constraints=("node.labels.zone==c",)))) == ["t"]
 
 
-def test_tightening_a_constraint_is_the_updates_affair() -> None:
+def test_tightened_constraint_is_left_to_the_updater() -> None:
     swarm = Swarm(node(), task("t", Placement()), service(Placement()))
     assert swarm.turn(service(ZONE), node("b")) == []
 
 
-def test_of_tasks_that_fit_no_longer_together_the_older_stay() -> None:
+def test_oldest_tasks_stay_when_resources_shrink() -> None:
     swarm = Swarm(node(), *[task(f"t{n}", cpus=1) for n in range(4)])
     assert swarm.turn(node(cpus=2)) == ["t2", "t3"]
 
@@ -121,7 +121,7 @@ def test_of_tasks_that_fit_no_longer_together_the_older_stay() -> None:
         (5, ["t0", "t1"]),
     ],
 )
-def test_named_resources_that_are_gone(gpus: Any, rejected: list[str]) -> None:
+def test_losing_a_named_resource_evicts_its_tasks(gpus: Any, rejected: list[str]) -> None:
     tasks = [
         task(f"t{n}", assigned_generic=(GenericResource("gpu", names=(f"g{n}",)),))
         for n in range(2)
@@ -129,7 +129,7 @@ def test_named_resources_that_are_gone(gpus: Any, rejected: list[str]) -> None:
     assert Swarm(node(gpus=("g0", "g1")), *tasks).turn(node(gpus=gpus)) == rejected
 
 
-def test_counted_resources_that_are_gone() -> None:
+def test_losing_counted_resources_evicts_tasks() -> None:
     tasks = [task(f"t{n}", assigned_generic=(GenericResource("gpu", 2),)) for n in range(2)]
     assert Swarm(node(gpus=4), *tasks).turn(node(gpus=3)) == ["t1"]
 

@@ -1,4 +1,4 @@
-"""What happened, in words that need no knowledge of Docker."""
+"""Event messages are readable without knowledge of Docker."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)
         ("", ""),
     ],
 )
-def test_errors_in_plain_words(error: str, plain: str) -> None:
+def test_errors_are_described_in_plain_language(error: str, plain: str) -> None:
     assert describe_error(error) == plain
 
 
@@ -76,7 +76,7 @@ UNCHECKED = ContainerSpec("web", healthcheck=Healthcheck(("NONE",)))
         (TaskState.PREPARING, "preparing: 30 %", "", ""),
     ],
 )
-def test_what_is_in_the_way_of_a_task(state: TaskState, message: str, err: str, words: str) -> None:
+def test_task_problems_are_described(state: TaskState, message: str, err: str, words: str) -> None:
     task = Task("t", "s", TaskSpec(CHECKED), state=state, message=message, err=err)
     assert describe_problem(task) == words
     if state is TaskState.FAILED:
@@ -91,7 +91,7 @@ def _task(**fields) -> Task:
     return Task("t", "s", TaskSpec(), 1, slot=2, service_name="web", node_id="n1", **fields)
 
 
-def test_the_life_of_a_task() -> None:
+def test_task_state_changes_are_described() -> None:
     new = _task(state=TaskState.ASSIGNED, desired_state=TaskState.RUNNING)
     starting = attrs.evolve(new, state=TaskState.STARTING)
     running = attrs.evolve(new, state=TaskState.RUNNING)
@@ -119,7 +119,7 @@ def test_the_life_of_a_task() -> None:
         assert describe_change(old, after, reason, NODES) == text
 
 
-def test_services_and_nodes() -> None:
+def test_service_and_node_changes_are_described() -> None:
     scaled = attrs.evolve(SERVICE, spec=attrs.evolve(SERVICE.spec, mode=Replicated(5)))
     node = Node("n1", state=NodeState.READY, description=NodeDescription("node-1"))
     down = attrs.evolve(node, state=NodeState.DOWN, message="heartbeat failure")

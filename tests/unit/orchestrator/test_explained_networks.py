@@ -1,4 +1,4 @@
-"""A task on a network whose node does not carry it: an explanation says what the node lacks."""
+"""Explanations name the networking features that a task's node lacks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyswarm.store import Change, Store
 from .harness import WHY, World, a_spec
 
 
-def test_what_the_node_of_a_task_lacks_for_its_networks() -> None:
+def test_explanation_names_missing_network_support() -> None:
     world = World(0)
     world.node("n1", engine={NO_OVERLAY_LABEL: "it needs root"})
     back = (NetworkAttachmentConfig(world.network("back").id),)

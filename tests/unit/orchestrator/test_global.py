@@ -22,7 +22,7 @@ def test_a_task_on_every_node_and_on_new_ones() -> None:
     assert {task.slot for task in world.tasks(service_id)} == {0}
 
 
-def test_drain_down_and_back() -> None:
+def test_global_tasks_follow_nodes_that_drain_fail_and_return() -> None:
     world = World(3)
     service_id = world.create(a_spec(mode=Global()))
     world.run(2)
@@ -120,7 +120,7 @@ def test_changed_constraints_move_no_task_that_still_fits() -> None:
     assert gone.state is TaskState.SHUTDOWN
 
 
-def test_a_spent_task_of_an_older_spec_is_replaced_where_its_node_fits_again() -> None:
+def test_exhausted_task_of_an_older_spec_is_replaced_when_its_node_fits_again() -> None:
     world = World(1)
     world.programs["app:1"] = Program(ends_after=0.5, exit_code=1)
     policy = RestartPolicy(delay=0.5, max_attempts=1)

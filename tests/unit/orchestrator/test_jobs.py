@@ -30,7 +30,7 @@ def completed(world: World, service_id: str, iteration: int = 0) -> list[int]:
     )
 
 
-def test_five_completions_two_at_a_time() -> None:
+def test_job_reaches_its_completions_within_the_concurrency_limit() -> None:
     world = World()
     service_id = job(world, ReplicatedJob(max_concurrent=2, total_completions=5))
     most = 0
@@ -52,7 +52,7 @@ def test_total_defaults_to_the_concurrency() -> None:
     assert completed(world, service_id) == [0, 1, 2]
 
 
-def test_failed_ones_are_restarted_in_their_slot() -> None:
+def test_failed_job_tasks_are_restarted_in_their_slot() -> None:
     world = World()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     service_id = job(world, ReplicatedJob(2, 2), restart=RestartPolicy(delay=1.0))
@@ -62,7 +62,7 @@ def test_failed_ones_are_restarted_in_their_slot() -> None:
     assert completed(world, service_id) == [0, 1]
 
 
-def test_restart_none_spends_the_slot() -> None:
+def test_failed_job_task_is_not_retried_with_restart_none() -> None:
     world = World()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     policy = RestartPolicy(condition=RestartCondition.NONE)
@@ -134,14 +134,14 @@ def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
     assert sorted(done) == ["n1", "n2"]
 
 
-def test_more_completions_than_a_turn_holds() -> None:
+def test_job_larger_than_one_turn_completes() -> None:
     world = World(changes_max=30)
     service_id = job(world, ReplicatedJob(40, 40))
     world.run(10)
     assert completed(world, service_id) == list(range(40))
 
 
-def test_a_task_that_ends_costs_a_look_at_its_slot_alone(monkeypatch: MonkeyPatch) -> None:
+def test_finished_task_causes_only_its_own_slot_to_be_read(monkeypatch: MonkeyPatch) -> None:
     """However many completions a job wants, its tasks are read as a whole once."""
     world = World(6, twins=False)
     world.programs["app:1"] = DONE
@@ -176,7 +176,7 @@ def test_global_job_that_failed_while_its_node_was_paused_is_tried_again() -> No
     assert [str(task.state) for task in world.tasks(service_id)] == ["failed", "complete"]
 
 
-def test_global_job_that_may_not_be_tried_again_is_not() -> None:
+def test_global_job_is_not_retried_when_its_policy_forbids_it() -> None:
     world = World(1)
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     policy = RestartPolicy(delay=1.0, max_attempts=2)

@@ -1,4 +1,4 @@
-"""The leases that requests ask: what they cost, what a rollback leaves, and their rebuilt twin."""
+"""Address and port leases: their cost, rollback, and equality with a rebuilt copy."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_a_refused_choice_gives_back_what_it_had_taken() -> None:
     assert state(leases) == before
 
 
-def test_a_dropped_turn_leaves_nothing_and_a_settled_one_stands() -> None:
+def test_dropped_turn_releases_its_leases_and_committed_turn_keeps_them() -> None:
     store = founded()
     leases = Leases.rebuild(store)
     dropped = begin(store)
@@ -117,7 +117,7 @@ def test_a_dropped_turn_leaves_nothing_and_a_settled_one_stands() -> None:
     assert state(leases) == state(Leases.rebuild(tx))
 
 
-def test_leases_made_within_a_turn_go_back_to_its_beginning() -> None:
+def test_leases_built_within_a_turn_roll_back_to_its_start() -> None:
     """Whether the requests before them are refused, or the whole turn is dropped."""
     store = founded()
     tx = begin(store)

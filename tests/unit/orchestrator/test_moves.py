@@ -45,7 +45,7 @@ def test_a_drain_leaves_no_gap_where_updates_start_first() -> None:
     assert world.status(steady) is None  # it is no update
 
 
-def test_a_label_asks_for_either_order() -> None:
+def test_drain_order_label_selects_start_first_or_stop_first() -> None:
     world = World(2)
     first = world.create(a_spec(replicas=2))
     world.run(5)
@@ -88,7 +88,7 @@ def test_a_successor_that_fails_is_tried_again_later() -> None:
     assert nodes_of(world, service_id) == ["n2" if old.node_id == "n1" else "n1"]
 
 
-def test_the_drained_node_goes_down_meanwhile() -> None:
+def test_drained_node_failing_during_a_move_leaves_one_successor() -> None:
     world = World(2)
     world.programs["app:1"] = Program(start=3.0)
     service_id = world.create(a_spec(update=START_FIRST))
@@ -103,7 +103,7 @@ def test_the_drained_node_goes_down_meanwhile() -> None:
 
 
 @pytest.mark.parametrize("comes_up", [True, False])
-def test_a_drain_while_an_update_replaces_the_task(comes_up: bool) -> None:
+def test_drain_during_an_update_reuses_the_updates_task(comes_up: bool) -> None:
     """The update's task is its successor; only if that fails, it needs another one."""
     world = World(3)
     policy = RestartPolicy(RestartCondition.NONE)
@@ -174,7 +174,7 @@ def test_a_rebalance_stops_at_the_first_failure() -> None:
     assert world.status(first) is None
 
 
-def test_no_room_is_a_failure_too() -> None:
+def test_rebalance_without_capacity_is_abandoned() -> None:
     world = World(2)
     service_id = world.create(a_spec(replicas=2, placement=Placement(max_replicas=1)))
     world.run(5)
@@ -185,7 +185,7 @@ def test_no_room_is_a_failure_too() -> None:
     assert not any(task.move_to for task in world.live(service_id))
 
 
-def test_a_node_that_goes_ends_the_rebalance() -> None:
+def test_losing_a_node_ends_the_rebalance() -> None:
     world = World(1)
     world.programs["app:1"] = Program(prepare=5.0)
     service_id = world.create(a_spec(replicas=2))
@@ -199,7 +199,7 @@ def test_a_node_that_goes_ends_the_rebalance() -> None:
     assert not any(task.move_to for task in world.live(service_id))
 
 
-def test_who_moves_keeps_the_spec_that_was_approved() -> None:
+def test_moved_task_keeps_its_approved_spec() -> None:
     world = World(1)
     service_id = world.create(a_spec(replicas=3, labels={PAUSE_AFTER: "1"}))
     world.run(5)

@@ -1,4 +1,4 @@
-"""The placer in turns: what it writes, what it leaves alone, and that it forgets nothing."""
+"""The placer across turns: its writes, its retries and its incremental state."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def task(id: str, slot: int = 1, cpus: int = 0, **more: Any) -> Task:
     return Task(id, "web", spec_version=1, slot=slot, **more)
 
 
-def test_writes_what_swarm_writes() -> None:
+def test_assignment_writes_the_same_fields_as_swarm() -> None:
     swarm = Swarm()
     swarm.turn(node("a"), task("t"), task("g", 0, node_id="a"))
     placed, confirmed = swarm.task("t"), swarm.task("g")
@@ -112,7 +112,7 @@ def test_the_reason_is_written_once_and_anew_when_it_changes() -> None:
     assert swarm.turn(task("other", 2)) == 1
 
 
-def test_what_waits_is_tried_again_when_something_is_freed() -> None:
+def test_pending_task_is_retried_when_resources_are_freed() -> None:
     swarm = Swarm()
     swarm.turn(node("a"), task("t1", 1, 3), task("t2", 2, 3))
     assert swarm.places() == {"t1": "a", "t2": ""}
@@ -122,7 +122,7 @@ def test_what_waits_is_tried_again_when_something_is_freed() -> None:
     assert swarm.places()["t2"] == "a" and swarm.task("t2").err == ""
 
 
-def test_what_waits_is_not_looked_at_while_nothing_could_help(
+def test_pending_task_is_not_retried_without_a_relevant_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     swarm = Swarm()
@@ -154,14 +154,14 @@ def test_a_preassigned_task_waits_for_its_node() -> None:
     assert (swarm.task("g").state, swarm.task("g").err) == (TaskState.ASSIGNED, "")
 
 
-def test_a_task_that_ends_before_it_has_a_node() -> None:
+def test_task_stopped_before_assignment_is_shut_down() -> None:
     swarm = Swarm()
     swarm.turn(node("a"), task("t", cpus=8))
     swarm.turn(replace(swarm.task("t"), desired_state=TaskState.SHUTDOWN))
     assert (swarm.task("t").state, swarm.task("t").err) == (TaskState.SHUTDOWN, "")
 
 
-def test_respects_the_turns_room_and_stays_due() -> None:
+def test_placement_continues_across_turns_at_the_size_limit() -> None:
     swarm = Swarm(room=8)
     swarm.turn(node("a"), node("b"), *[task(f"t{n}", n) for n in range(1, 7)])
     turns = 0
@@ -172,7 +172,7 @@ def test_respects_the_turns_room_and_stays_due() -> None:
     assert sorted(swarm.places().values()) == ["a"] * 3 + ["b"] * 3
 
 
-def test_a_removed_node_and_its_tasks() -> None:
+def test_removed_node_is_no_longer_used_for_placement() -> None:
     swarm = Swarm()
     swarm.turn(node("a"), task("t1", 1), task("t2", 2))
     swarm.turn(node("b"), delete=(("node", "a"),))
@@ -292,7 +292,7 @@ def test_filters_are_evaluated_only_when_something_that_could_help_changed(
     assert looked_at(delete=(("node", "n42"),)) < 10
 
 
-def test_what_a_limit_of_replicas_keeps_waiting_is_tried_when_its_own_tasks_go(
+def test_task_blocked_by_the_replica_limit_is_retried_when_a_sibling_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     swarm = Swarm()
@@ -332,7 +332,7 @@ class BesideDatabase:
         return f"{node.name} has no database"
 
 
-def test_a_filter_of_ones_own_may_wait_for_company() -> None:
+def test_custom_filter_is_reevaluated_when_another_task_arrives() -> None:
     swarm = Swarm()
     swarm.placer = Placer(Scheduler(filters=[BesideDatabase()]))
     swarm.check_twin = lambda: None  # type: ignore[method-assign]

@@ -17,7 +17,7 @@ def on(world: World, service_id: str) -> dict[str, int]:
     return dict(sorted(Counter(task.node_id for task in world.live(service_id)).items()))
 
 
-def test_the_guides_example_of_n_plus_1() -> None:
+def test_spread_treats_unlabelled_nodes_as_one_extra_group() -> None:
     """Guide, "Control service placement": "if there are N nodes with the rack label (and then some
     others), and your service is configured to run N + 1 replicas, the +1 will be scheduled on a
     node that doesn't already have the service if there is one, regardless of whether that node has
@@ -98,7 +98,7 @@ def test_a_forced_update_evens_out_what_joining_did_not() -> None:
     assert before.isdisjoint(task.id for task in world.live(service_id))
 
 
-def test_what_waits_is_placed_when_a_node_can_take_it() -> None:
+def test_pending_task_is_placed_when_a_node_has_capacity() -> None:
     world = World(1)
     placement = Placement(constraints=("node.labels.disk == SSD",), max_replicas=1)
     service_id = world.create(a_spec(replicas=2, placement=placement))

@@ -25,7 +25,7 @@ def test_history_default_is_five_the_running_one_counted() -> None:
 
 
 @pytest.mark.parametrize(("limit", "left"), [(0, 1), (1, 1), (2, 2), (-1, 7)])
-def test_history_limit(limit: int, left: int) -> None:
+def test_history_is_trimmed_to_the_limit(limit: int, left: int) -> None:
     world = World(history=limit)
     service_id = world.create(a_spec(replicas=1))
     world.run(2)

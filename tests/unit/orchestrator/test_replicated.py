@@ -47,7 +47,7 @@ def test_scale_to_zero_and_back() -> None:
     assert slots(world, service_id) == [1]
 
 
-def test_more_tasks_than_a_turn_holds() -> None:
+def test_service_larger_than_one_turn_gets_all_its_tasks() -> None:
     world = World(changes_max=20)
     service_id = world.create(a_spec(replicas=30))
     world.run(5)
@@ -76,7 +76,7 @@ def test_removed_task_is_made_again(state: str) -> None:
     assert slots(world, service_id) == [1, 2, 3]
 
 
-def test_a_slot_that_was_spent_lives_again_when_an_attempt_is_forgotten() -> None:
+def test_exhausted_slot_restarts_when_a_failed_attempt_is_removed() -> None:
     world = World()
     world.programs["app:1"] = Program(ends_after=0.5, exit_code=1)
     policy = RestartPolicy(delay=0.5, max_attempts=1)
@@ -90,7 +90,7 @@ def test_a_slot_that_was_spent_lives_again_when_an_attempt_is_forgotten() -> Non
     assert slots(world, service_id) == [1]
 
 
-def test_a_slip_of_the_pen_costs_a_turn_no_more_than_its_room() -> None:
+def test_huge_replica_count_creates_only_one_turn_of_tasks_at_a_time() -> None:
     world = World(twins=False, changes_max=30)
     service_id = world.create(a_spec(replicas=2**62))
     assert slots_made(world, service_id) == list(range(1, 11))

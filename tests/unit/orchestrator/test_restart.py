@@ -61,7 +61,9 @@ def test_successor_is_made_at_once_and_starts_after_the_delay() -> None:
         (RestartCondition.NONE, 1, False),
     ],
 )
-def test_condition(condition: RestartCondition, exit_code: int, again: bool) -> None:
+def test_restart_condition_decides_whether_a_task_is_replaced(
+    condition: RestartCondition, exit_code: int, again: bool
+) -> None:
     world = World()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=exit_code)
     service_id = world.create(

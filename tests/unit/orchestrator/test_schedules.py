@@ -38,7 +38,7 @@ def due(world: World, wall: float) -> tuple[int, int]:
     return status.iteration, status.missed
 
 
-def test_runs_that_are_due_late_and_long_past() -> None:
+def test_late_runs_start_and_long_past_runs_count_as_missed() -> None:
     world = world_with()
     assert due(world, 2 * HOUR - 1) == (0, 0)
     assert world.tasks(JOB) == []
@@ -57,7 +57,7 @@ def test_runs_that_are_due_late_and_long_past() -> None:
     ("overlap", "expected", "live"),
     [("skip", (1, 1), 1), ("replace", (2, 0), 1), ("allow", (2, 0), 2)],
 )
-def test_a_run_that_is_due_while_another_goes_on(
+def test_overlap_policy_applies_when_a_run_is_still_active(
     overlap: str, expected: tuple[int, int], live: int
 ) -> None:
     world = world_with("long", overlap=overlap)
@@ -68,7 +68,7 @@ def test_a_run_that_is_due_while_another_goes_on(
     assert len(world.live(JOB)) == live
 
 
-def test_a_clock_that_was_years_ahead_silences_no_job() -> None:
+def test_clock_that_was_years_ahead_does_not_suppress_later_runs() -> None:
     world = world_with()
     assert due(world, 1e9 - 1e9 % HOUR)[0] == 1
     world.run(700)
@@ -76,7 +76,7 @@ def test_a_clock_that_was_years_ahead_silences_no_job() -> None:
     assert due(world, 11 * HOUR) == (runs + 1, missed)
 
 
-def test_when_the_leader_looks() -> None:
+def test_schedules_wake_the_leader_when_a_run_is_due() -> None:
     store = Store()
     tx = store.begin(1, 1.0)
     tx.create(Swarm("swarm", format=2), WHY)
@@ -100,7 +100,7 @@ def test_when_the_leader_looks() -> None:
     assert schedules.take_due(store, behind) == []
 
 
-def test_a_task_that_fails_after_the_next_run_began_is_restarted_in_its_own() -> None:
+def test_task_failing_after_the_next_run_began_restarts_in_its_own_run() -> None:
     world = world_with("long", overlap="allow")
     due(world, 2 * HOUR)
     world.run(10)

@@ -32,7 +32,7 @@ def a_spec(mode: ServiceMode) -> ServiceSpec:
 
 
 @pytest.mark.parametrize("mode", [Replicated(1), Global()])
-def test_the_old_task_fails_meanwhile(mode: ServiceMode) -> None:
+def test_old_task_failing_during_start_first_needs_no_extra_successor(mode: ServiceMode) -> None:
     world = World(nodes=1)
     world.programs["two"] = Program(start=5.0)
     service = world.create(a_spec(mode))

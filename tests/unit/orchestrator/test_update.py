@@ -63,7 +63,7 @@ def taken(world: World, start: float) -> dict[int, float]:
     }
 
 
-def test_one_after_the_other_by_default() -> None:
+def test_tasks_are_updated_one_at_a_time_by_default() -> None:
     world = begin(4, UpdateConfig(monitor=1.0))
     start = world.now
     world.change(WEB, image="app:2")
@@ -80,7 +80,7 @@ def test_one_after_the_other_by_default() -> None:
     assert images(world) == ["app:2"] * 4
 
 
-def test_recorded_parallelism_two_with_delay() -> None:
+def test_parallelism_two_with_a_delay_matches_the_recording() -> None:
     """order-par2-delay3: taken at 0.0, 4.76 and 9.26, completed delay + delay + 1 s later."""
     world = begin(5, UpdateConfig(parallelism=2, delay=3.0, monitor=1.0))
     start = world.now
@@ -140,7 +140,7 @@ def test_rejected_counts_as_failure() -> None:
 @pytest.mark.parametrize(
     ("after", "counts"), [(0.5, True), (2.9, True), (3.1, False), (20.0, False)]
 )
-def test_monitor_period(after: float, counts: bool) -> None:
+def test_failure_counts_only_within_the_monitor_period(after: float, counts: bool) -> None:
     world = begin(1, UpdateConfig(monitor=3.0), restart=RestartPolicy(delay=1.0))
     world.programs["app:2"] = Program(ends_after=after, exit_code=1)
     world.change(WEB, image="app:2")
@@ -148,7 +148,7 @@ def test_monitor_period(after: float, counts: bool) -> None:
     assert (state(world) is UpdateState.PAUSED) is counts
 
 
-def test_monitor_defaults() -> None:
+def test_monitor_period_has_dockers_defaults() -> None:
     world = begin(1)
     start = world.now
     world.change(WEB, image="app:2")
@@ -185,7 +185,7 @@ def test_continue_completes_although_all_fail() -> None:
     assert state(world) is UpdateState.COMPLETED
 
 
-def test_automatic_rollback() -> None:
+def test_failed_update_is_rolled_back_automatically() -> None:
     update = UpdateConfig(monitor=2.0, failure_action=FailureAction.ROLLBACK)
     world = begin(3, update, rollback=UpdateConfig(monitor=1.0), restart=RestartPolicy(delay=1.0))
     before = world.service(WEB)
@@ -265,7 +265,7 @@ def test_second_rollback_goes_forward_again() -> None:
         ({"endpoint": EndpointSpec(ports=(PortConfig(80, 8080),))}, 2),
     ],
 )
-def test_what_makes_a_task_dirty(change: dict[str, object], replaced: int) -> None:
+def test_only_relevant_spec_changes_replace_tasks(change: dict[str, object], replaced: int) -> None:
     world = begin(2, UpdateConfig(monitor=1.0))
     world.change(WEB, **change)
     world.run(20)
@@ -295,7 +295,7 @@ def test_update_that_cannot_be_placed_blocks_until_the_next() -> None:
     assert images(world) == ["app:3"] * 2
 
 
-def test_drain_in_the_middle_of_an_update() -> None:
+def test_update_completes_despite_a_drain() -> None:
     world = begin(6, UpdateConfig(monitor=1.0, delay=1.0))
     world.change(WEB, image="app:2")
     world.run(3)
@@ -321,7 +321,7 @@ def test_a_new_leader_continues_where_the_old_one_stood(at: float) -> None:
     assert story(True) == story(False)
 
 
-def test_three_hours_are_milliseconds() -> None:
+def test_update_lasting_hours_completes_in_virtual_time() -> None:
     world = begin(4, UpdateConfig(delay=3600.0, monitor=10.0))
     world.twins = False
     world.change(WEB, image="app:2")
@@ -344,7 +344,7 @@ def test_failed_start_first_leaves_the_old_ones_running() -> None:
     assert images(world) == ["app:1"] * 2 and state(world) is UpdateState.ROLLBACK_COMPLETED
 
 
-def test_scale_while_updating() -> None:
+def test_scaling_during_an_update_converges_on_the_new_spec() -> None:
     world = begin(4, UpdateConfig(monitor=1.0))
     world.change(WEB, image="app:2")
     world.run(1.5)
@@ -389,7 +389,7 @@ def test_global_service_rolls_over_its_nodes() -> None:
     assert state(world) is UpdateState.COMPLETED
 
 
-def test_what_is_left_of_a_slot_whose_last_task_was_removed_is_brought_up_to_date() -> None:
+def test_slot_whose_last_task_was_removed_gets_the_new_spec() -> None:
     """The running leader decides it as a new one does (the twins of every turn)."""
     world = World(1)
     world.programs["app:1"] = world.programs["app:2"] = Program(ends_after=0.5)
@@ -493,7 +493,7 @@ def test_two_updates_at_one_moment(order: UpdateOrder) -> None:
     assert len(world.tasks(WEB)) == 6
 
 
-def test_no_automatic_way_back_to_a_spec_whose_config_is_gone() -> None:
+def test_automatic_rollback_pauses_if_the_old_config_is_gone() -> None:
     """Its tasks could not start, so the ones that still run are left alone."""
     rollback = UpdateConfig(monitor=1.0, failure_action=FailureAction.ROLLBACK)
     world = World()
@@ -541,7 +541,7 @@ def test_an_update_pauses_until_it_is_resumed(after: int, parallelism: int) -> N
     assert images(world) == ["app:2"] * 5
 
 
-def test_what_else_needs_a_task_meanwhile_gets_the_spec_before() -> None:
+def test_tasks_created_during_an_approval_pause_use_the_previous_spec() -> None:
     world = on_trial(replicas=3)
     (new,) = [task for task in world.live(WEB) if task.spec_version != 2]
     for task in world.live(WEB):
@@ -576,7 +576,7 @@ def test_an_update_of_fewer_slots_does_not_pause() -> None:
     assert state(world) is UpdateState.COMPLETED
 
 
-def test_a_program_that_scales_disturbs_no_update() -> None:
+def test_programmatic_scaling_does_not_disturb_an_update() -> None:
     world = begin(4, UpdateConfig(monitor=2.0))
     world.change(WEB, image="app:2")
     world.run(1.5)
@@ -632,7 +632,7 @@ def test_processes_that_crash_early_cost_only_the_first_slots(order, parallelism
     assert images(world).count("app:1") == 6 - parallelism
 
 
-def test_a_tolerated_crash_puts_the_next_process_on_trial() -> None:
+def test_tolerated_crash_makes_the_next_process_the_canary() -> None:
     world, _ = update_processes(UpdateConfig(max_failure_ratio=0.2), ends_after=1.0, exit_code=1)
     assert state(world) is UpdateState.PAUSED
     assert images(world).count("app:1") == 4

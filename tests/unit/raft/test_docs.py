@@ -1,4 +1,4 @@
-"""The pages about Raft tell the truth: classes work in a group, numbers are the code's."""
+"""The Raft documentation is accurate: its examples work, and its numbers match the code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 PAGE = " ".join((DOCS / "raft.md").read_text().split())
 
 
-def test_the_machine_in_slices_becomes_what_it_was() -> None:
+def test_sliced_state_machine_example_restores_its_state() -> None:
     page = (DOCS / "raft.md").read_text()
     scope: dict[str, Any] = {}
     exec(
@@ -35,7 +35,7 @@ def test_the_machine_in_slices_becomes_what_it_was() -> None:
     assert again.words == machine.words and again.words["7"] == 2
 
 
-async def test_the_transport_of_unix_sockets_carries_a_group() -> None:
+async def test_unix_socket_transport_example_runs_a_group() -> None:
     page = (DOCS / "raft.md").read_text()
     counter, _, transport = re.findall(r"```python\n(.*?)```", page, re.S)[:3]
     scope: dict[str, Any] = {}
@@ -59,7 +59,7 @@ async def test_the_transport_of_unix_sockets_carries_a_group() -> None:
             assert node.machine.value >= 5
 
 
-def test_the_numbers_are_the_codes() -> None:
+def test_documented_numbers_match_the_code() -> None:
     config = RaftConfig(id=1)
     assert f"| tick | {TICK_SECONDS * 1000:.0f} ms |" in PAGE
     assert f"| `heartbeat_ticks` | {config.heartbeat_ticks} |" in PAGE

@@ -134,7 +134,7 @@ def test_a_returning_member_disturbs_nobody() -> None:
     assert cluster[3].leader == 1
 
 
-def test_without_prevote_the_leader_is_still_protected_by_its_followers() -> None:
+def test_without_prevote_followers_ignore_votes_while_they_have_a_leader() -> None:
     """4.2.3: who hears a leader does not even look at a request for votes."""
     cluster = LocalRaft(3, pre_vote=False)
     cluster.elect(1)
@@ -243,7 +243,7 @@ def test_a_clock_that_jumps_does_not_harm_a_healthy_cluster() -> None:
     assert {cluster[id].term for id in cluster.up} == {term}
 
 
-def test_learners_never_stand() -> None:
+def test_learners_never_campaign() -> None:
     cluster = LocalRaft(1, learners=1)
     cluster.tick(2, 500)
     cluster[2].campaign()
@@ -252,7 +252,7 @@ def test_learners_never_stand() -> None:
     assert cluster[2].role is Role.FOLLOWER
 
 
-def test_a_member_that_cannot_store_a_vote_does_not_stand() -> None:
+def test_member_that_cannot_store_a_vote_does_not_campaign() -> None:
     cluster = LocalRaft(3)
     cluster[1].may_campaign = False
     cluster.tick(1, 100)
@@ -306,7 +306,7 @@ def test_settings_that_cannot_work_are_refused(settings: dict[str, int]) -> None
         RaftConfig(**settings)
 
 
-def test_a_fresh_member_that_knows_nothing_waits() -> None:
+def test_member_without_a_configuration_stays_a_follower() -> None:
     replica = Replica(RaftConfig(id=9), Rng(1), hard_state=HardState(epoch=EPOCH))
     for _ in range(100):
         replica.tick()

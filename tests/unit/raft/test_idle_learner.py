@@ -16,7 +16,7 @@ def drain(replica: Replica) -> list[object]:
     return messages
 
 
-def test_a_slow_first_round_does_not_count_for_ever() -> None:
+def test_learner_counts_as_caught_up_despite_a_slow_first_round() -> None:
     founder = Replica(
         RaftConfig(id=1), Rng(1), bootstrap=Configuration((Member(1, True),), next_member_id=2)
     )

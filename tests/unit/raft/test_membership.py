@@ -117,7 +117,7 @@ def test_a_change_is_in_effect_once_appended() -> None:
     assert cluster[1].status().configuration_index == index
 
 
-def test_who_does_not_lead_says_who_does() -> None:
+def test_non_leader_rejects_changes_and_names_the_leader() -> None:
     cluster = LocalRaft(3)
     refused = (
         lambda: cluster[2].propose_membership(AddMember(b"address")),
@@ -133,7 +133,7 @@ def test_who_does_not_lead_says_who_does() -> None:
             assert caught.value.details == {"leader": leader, "outcome": "not_applied"}
 
 
-def test_one_change_at_a_time() -> None:
+def test_only_one_membership_change_may_be_in_progress() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster[1].propose_membership(AddMember())
@@ -214,7 +214,7 @@ def test_a_member_removed_while_it_was_cut_off_learns_it_from_anyone() -> None:
     assert not ready_said
 
 
-def test_it_learns_it_from_one_who_had_no_vote_when_it_was_cut_off() -> None:
+def test_removed_member_learns_of_its_removal_from_a_former_learner() -> None:
     """All the voters it knows are gone; a learner of its time leads what is left."""
     cluster = LocalRaft(3, learners=1)
     cluster.elect(1)
@@ -301,7 +301,7 @@ def test_a_leader_removing_itself_needs_the_majority_of_the_others() -> None:
     assert not cluster[1].removed
 
 
-def test_a_member_removed_by_an_uncommitted_entry_still_stands() -> None:
+def test_member_removed_by_an_uncommitted_entry_still_campaigns() -> None:
     """4.2.2, end: of two members one holds its own removal; only it can be elected."""
     cluster = LocalRaft(2)
     cluster.elect(1)
@@ -420,7 +420,7 @@ def test_an_address_is_updated() -> None:
 
 
 @pytest.mark.parametrize("voters", range(1, 8))
-def test_quorums(voters: int) -> None:
+def test_quorum_is_a_majority_of_voters(voters: int) -> None:
     members = tuple(Member(id, id <= voters) for id in range(1, voters + 3))
     configuration = Configuration(members, 20)
     assert configuration.quorum * 2 > voters >= (configuration.quorum - 1) * 2
@@ -429,7 +429,7 @@ def test_quorums(voters: int) -> None:
     assert configuration.has_quorum([*learners_too, configuration.quorum])
 
 
-def test_keeps_quorum_without() -> None:
+def test_keeps_quorum_without_checks_the_remaining_active_voters() -> None:
     three = Configuration(tuple(Member(id) for id in (1, 2, 3)), 4)
     assert three.keeps_quorum_without(3, [1, 2])
     assert three.keeps_quorum_without(3, [1, 2, 3])

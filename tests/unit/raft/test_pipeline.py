@@ -1,4 +1,4 @@
-"""What may leave a member before and after a sync, whatever its disk does."""
+"""Which messages a member may send before and after a sync, including on disk failures."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def numbers(readies: list[Ready]) -> list[int]:
     return [ready.number for ready in readies]
 
 
-def test_promises_wait_for_all_that_was_to_be_written_before() -> None:
+def test_acknowledgements_wait_for_all_earlier_writes() -> None:
     line = pipeline()
     assert not line.take(Ready(1))
     assert numbers(line.safe()) == [1], "nothing is before it"
@@ -44,7 +44,7 @@ def test_promises_wait_for_all_that_was_to_be_written_before() -> None:
     assert numbers(line.safe(4)) == [4]
 
 
-def test_a_member_whose_disk_is_full_promises_nothing_and_leads_no_more() -> None:
+def test_member_with_a_full_disk_acknowledges_nothing_and_steps_down() -> None:
     line = pipeline()
     replica = line._replica
     assert line.take(write(1)) and line.take(write(2))
@@ -61,7 +61,7 @@ def test_a_member_whose_disk_is_full_promises_nothing_and_leads_no_more() -> Non
     assert numbers(line.safe(6)) == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_disk_that_failed_for_good_is_given_nothing_more() -> None:
+def test_permanently_failed_disk_gets_no_more_writes() -> None:
     line = pipeline()
     line.take(write(1))
     line.refused(0.0, is_final=True)

@@ -1,4 +1,4 @@
-"""Joining, seats in the log, leaving: who is a manager, and how that changes."""
+"""Joining, leaving, promotion and demotion, and the Raft membership changes that follow."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_joining_through_a_worker_is_refused() -> None:
     assert isinstance(bench.joins["x"].error, FailedPrecondition)
 
 
-def test_a_manager_gets_a_seat_and_says_so() -> None:
+def test_joining_manager_becomes_a_raft_member() -> None:
     bench = Bench.formed(3)
     store = bench["m1"].store
     members = {}
@@ -88,7 +88,7 @@ def test_a_manager_gets_a_seat_and_says_so() -> None:
 # -- promoting and demoting
 
 
-def test_promote_and_demote() -> None:
+def test_promotion_and_demotion_change_role_and_membership() -> None:
     bench = Bench.formed(1, 2)
     for name in ("w1", "w2"):
         set_role(bench, name, Role.MANAGER)
@@ -109,7 +109,7 @@ def test_promote_and_demote() -> None:
     bench.check()
 
 
-def test_a_member_comes_back_with_another_seat() -> None:
+def test_promoted_again_a_node_gets_a_new_raft_id() -> None:
     bench = Bench.formed(3)
     set_role(bench, "m3", Role.WORKER)
     wait_for_voters(bench, 2)
@@ -123,7 +123,7 @@ def test_a_member_comes_back_with_another_seat() -> None:
 
 
 @pytest.mark.parametrize("managers", [2, 3])
-def test_the_leader_itself_is_demoted(managers: int) -> None:
+def test_demoted_leader_hands_over_and_becomes_a_worker(managers: int) -> None:
     """It manages its own removal, then another leads, and its node says worker."""
     bench = Bench.formed(managers)
     set_role(bench, "m1", Role.WORKER, via="m2")
@@ -213,7 +213,7 @@ def test_a_worker_leaves_and_is_removed() -> None:
     assert id not in leader.leadership.dispatcher.session_ids()
 
 
-def test_a_manager_leaves_by_giving_up_its_seat() -> None:
+def test_leaving_manager_gives_up_its_raft_membership() -> None:
     bench = Bench.formed(3)
     bench.ask("m2", LeaveNode(bench["m3"].node.node_id, True))
     wait_for_voters(bench, 2)
@@ -266,7 +266,7 @@ def test_a_member_joins_by_snapshot() -> None:
     bench.check()
 
 
-def test_the_founder_comes_back_as_a_member_and_founds_nothing() -> None:
+def test_restarted_founder_rejoins_without_initializing_a_new_swarm() -> None:
     bench = Bench.formed(3)
     set_role(bench, "m1", Role.WORKER, via="m2")
     bench.wait_until(lambda: bench["m1"].node.manager is None)
@@ -297,7 +297,7 @@ def test_a_demotion_that_would_lose_the_quorum_is_refused() -> None:
     assert bench.ask("m1", CreateService(service_spec("web", image="web")))
 
 
-def test_one_that_has_left_may_be_demoted_while_its_seat_must_stay() -> None:
+def test_manager_that_left_can_be_demoted_while_needed_for_quorum() -> None:
     """Its seat goes in any case, as soon as that costs no quorum."""
     bench = Bench.formed(3)
     bench.crash("m2")
@@ -317,7 +317,7 @@ def test_one_that_has_left_may_be_demoted_while_its_seat_must_stay() -> None:
     bench.check()
 
 
-def test_a_worker_says_goodbye_and_halts() -> None:
+def test_leaving_worker_notifies_the_leader_and_halts() -> None:
     bench = Bench.formed(1, 1)
     id = bench["w1"].node.node_id
     assert bench.answer("w1", bench.call("w1", Leave())) == (None, None)
@@ -329,7 +329,7 @@ def test_a_worker_says_goodbye_and_halts() -> None:
     bench.ask("m1", RemoveNode(id))
 
 
-def test_a_leader_that_cannot_keep_time_hands_over() -> None:
+def test_leader_hands_over_on_request_unless_it_is_alone() -> None:
     bench = Bench.formed(3)
     before = bench.now
     assert bench.answer("m1", bench.call("m1", HandOver())) == (None, None)
@@ -354,7 +354,7 @@ def test_a_leader_does_not_spin_while_a_transfer_holds_back_a_restart() -> None:
     assert manager.wake_at() > bench.now
 
 
-def test_a_seat_that_was_taken_back_before_the_log_came_is_given_up() -> None:
+def test_demotion_before_the_log_arrives_ends_the_membership() -> None:
     """Promoted and demoted at once: the replica never hears of anyone, and must not stay."""
     bench = Bench.formed(2, 1)
     bench.is_lost = lambda letter: isinstance(letter.message, RaftPacket) and is_for_worker(letter)
@@ -372,7 +372,7 @@ def is_for_worker(letter: Letter) -> bool:
     return letter.to.startswith("w1")
 
 
-def test_managers_that_do_not_lead_say_nothing_about_a_removal() -> None:
+def test_follower_answers_do_not_delay_the_halt_of_a_removed_node() -> None:
     """Between the leader's refusals others answer as well: the ten seconds go on."""
     bench = Bench.formed(2, 1)
     bench.is_lost = is_for_worker

@@ -1,4 +1,4 @@
-"""A large decision pauses: the node hears others meanwhile, and all of it is still one commit."""
+"""A large decision is made in slices, so the node stays responsive, and commits at once."""
 
 from __future__ import annotations
 

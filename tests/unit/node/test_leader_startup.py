@@ -1,4 +1,4 @@
-"""A leader of a large swarm rebuilds its reconcilers a step at a time, and goes on beating."""
+"""A new leader of a large swarm rebuilds its reconcilers in steps while sending heartbeats."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from pyswarm.orchestrator.order import RECONCILERS
 from unit.node.bench import Bench
 
 
-def test_a_new_leader_beats_while_it_rebuilds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     bench = Bench.formed(3, 1)
     bench.ask("m1", CreateService(service_spec("before", image="web", replicas=3)))
     monkeypatch.setattr(leadership, "OBJECTS_PER_STEP", 1)
@@ -34,7 +36,9 @@ def test_a_new_leader_beats_while_it_rebuilds(monkeypatch: pytest.MonkeyPatch) -
     bench.settle()
 
 
-def test_many_nodes_become_unknown_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_nodes_are_marked_unknown_over_several_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """One entry for each part; what waits behind them comes with the last."""
     monkeypatch.setattr(leadership, "UNSETTLED_PER_TURN", 2)
     bench = Bench.formed(3, 2)
@@ -54,7 +58,7 @@ def test_many_nodes_become_unknown_in_parts(monkeypatch: pytest.MonkeyPatch) -> 
     assert "service" not in kinds[0] and "service" not in kinds[1]
 
 
-def test_no_heartbeat_period_is_the_default_one() -> None:
+def test_unset_heartbeat_period_uses_the_default() -> None:
     bench = Bench.formed(1, spec=SwarmSpec(heartbeat_period=0.0))
     bench.wait(30.0)
     assert [node.state for node in bench["m1"].store.nodes()] == [NodeState.READY]

@@ -1,4 +1,4 @@
-"""Constraints on neighbours: only beside a service, or never."""
+"""Affinity and anti-affinity constraints between services."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def nodes_of(world: World, service_id: str) -> list[str]:
     return sorted(task.node_id for task in world.live(service_id))
 
 
-def test_only_where_another_service_runs() -> None:
+def test_affinity_places_tasks_only_beside_the_other_service() -> None:
     world = World(3)
     web = world.create(a_spec("web", replicas=2, placement=on("services==cache")))
     world.run(2)
@@ -31,7 +31,7 @@ def test_only_where_another_service_runs() -> None:
     assert len(nodes_of(world, web)) == 2
 
 
-def test_never_beside_another_service_whoever_comes_first() -> None:
+def test_anti_affinity_applies_whichever_service_starts_first() -> None:
     world = World(2)
     web = world.create(a_spec("web", placement=on("services!=db")))
     world.run(5)
@@ -72,7 +72,7 @@ def test_a_global_service_follows_another_one() -> None:
     assert nodes_of(world, agent) == ["n1", "n2", "n3"]
 
 
-def test_in_a_stack_the_short_name_will_do() -> None:
+def test_affinity_accepts_short_names_within_a_stack() -> None:
     world = World(3)
     labels = {NAMESPACE: "shop"}
     cache = world.create(a_spec("shop_cache", labels=labels))
@@ -83,7 +83,7 @@ def test_in_a_stack_the_short_name_will_do() -> None:
     assert nodes_of(world, stranger) == []
 
 
-def test_a_plan_knows_neighbours() -> None:
+def test_plans_respect_affinity() -> None:
     plan = parse_plan(
         {
             "nodes": [{"name": "a"}, {"name": "b"}, {"name": "c"}],

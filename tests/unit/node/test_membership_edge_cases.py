@@ -55,7 +55,7 @@ def raft_for(name: str, letter: Letter) -> bool:
 # -- joining
 
 
-def test_joining_while_the_leader_is_lost() -> None:
+def test_join_without_a_leader_fails_and_succeeds_on_retry() -> None:
     """Through a follower: refused until there is a leader again, and then the same node."""
     bench = Bench.formed(3)
     bench.crash("m1")
@@ -91,7 +91,7 @@ def test_a_joiner_that_dies_before_the_answer_is_seen_to_be_down(token: str) -> 
     assert store.node(id) is None
 
 
-def test_a_joiner_that_asks_again_after_it_was_removed() -> None:
+def test_join_retried_after_removal_is_denied() -> None:
     bench = Bench.formed(1)
     bench.join("w1", WORKER_TOKEN, request_id="once")
     bench.ask("m1", RemoveNode(bench["w1"].node.node_id, True))
@@ -100,7 +100,7 @@ def test_a_joiner_that_asks_again_after_it_was_removed() -> None:
     assert isinstance(bench.joins["w1"].error, PermissionDenied)
 
 
-def test_twice_with_one_token_makes_two_nodes() -> None:
+def test_joining_twice_with_one_token_makes_two_nodes() -> None:
     bench = Bench.formed(1)
     for name in ("w1", "w2"):
         bench.join(name, WORKER_TOKEN)
@@ -111,7 +111,7 @@ def test_twice_with_one_token_makes_two_nodes() -> None:
 # -- seats
 
 
-def test_who_was_away_while_all_managers_changed_finds_those_of_now() -> None:
+def test_returning_node_finds_managers_that_all_changed_meanwhile() -> None:
     """Its seat was taken away and given anew meanwhile, and whom it knows has gone: what a manager
     sends to the seat that it does not know of tells it whom to ask."""
     bench = Bench.formed(3)
@@ -160,7 +160,7 @@ def test_the_only_manager_hands_over_to_one_that_is_promoted_with_it() -> None:
     assert bench.ask("w1", CreateService(service_spec("web", image="web")))
 
 
-def test_a_seat_that_must_stay_holds_nobody_else_up() -> None:
+def test_blocked_demotion_does_not_block_other_membership_changes() -> None:
     """The one who should go has the last vote, since the other is away: it stays for now."""
     bench = Bench.formed(1, 2)
     bench.is_lost = lambda letter: "w1" in (letter.to, letter.sender)
@@ -185,7 +185,7 @@ def test_a_member_that_is_being_demoted_cannot_be_removed_yet() -> None:
     bench.ask("w1", RemoveNode(id, True))
 
 
-def test_one_that_was_cut_off_learns_from_its_session_that_it_has_no_seat() -> None:
+def test_partitioned_manager_learns_of_its_demotion_from_its_session() -> None:
     """Raft cannot tell it: all the members that it knows have gone."""
     bench = Bench.formed(3, 1)
     bench.is_lost = lambda letter: raft_for("m3", letter)
@@ -202,7 +202,7 @@ def test_one_that_was_cut_off_learns_from_its_session_that_it_has_no_seat() -> N
 # -- what a node may say
 
 
-def test_a_worker_changes_nothing_of_its_own_spec() -> None:
+def test_worker_cannot_change_its_own_spec() -> None:
     """What it says of itself is its description; labels, role and availability are managers'."""
     bench = Bench.formed(1, 1)
     me = bench["w1"].identity
@@ -233,7 +233,7 @@ def test_a_worker_changes_nothing_of_its_own_spec() -> None:
     assert store.count("node") == 2
 
 
-def test_a_worker_reports_nobody_elses_tasks() -> None:
+def test_worker_cannot_report_tasks_of_other_nodes() -> None:
     bench = Bench.formed(1, 2)
     spec = service_spec("web", image="web", replicas=1, constraints=["node.hostname==w1"])
     bench.ask("m1", CreateService(spec))
@@ -249,7 +249,7 @@ def test_a_worker_reports_nobody_elses_tasks() -> None:
 
 
 @pytest.mark.parametrize("who", ["worker", "removed"])
-def test_an_old_certificate_of_a_manager_forwards_nothing(who: str) -> None:
+def test_former_manager_certificate_cannot_forward_requests(who: str) -> None:
     """A node that was demoted, or removed so long ago that it is on no list any more, may still
     have a certificate that calls it a manager: the leader's store decides."""
     bench = Bench.formed(1, 1)
@@ -263,7 +263,7 @@ def test_an_old_certificate_of_a_manager_forwards_nothing(who: str) -> None:
     assert bench["m1"].store.count("service") == 0
 
 
-def test_a_member_speaks_for_itself_alone() -> None:
+def test_member_cannot_impersonate_another() -> None:
     bench = Bench.formed(3)
     leader = bench.leader()
     assert leader is not None and leader.name == "m1"
@@ -274,7 +274,7 @@ def test_a_member_speaks_for_itself_alone() -> None:
     assert bench["m2"].events[-1].event == "peer.refused"
 
 
-def test_a_worker_ends_no_session_of_somebody_else() -> None:
+def test_worker_cannot_end_another_nodes_session() -> None:
     bench = Bench.formed(1, 2)
     agent = bench["w1"].node.agent
     session = agent.session_id
@@ -285,7 +285,7 @@ def test_a_worker_ends_no_session_of_somebody_else() -> None:
     assert agent.session_id == session
 
 
-def test_who_is_on_the_list_of_removed_nodes_stops_at_once() -> None:
+def test_revoked_node_stops_at_once() -> None:
     """Any manager may say so, and nobody else."""
     bench = Bench.formed(2, 2)
     refusal = SessionRefused("", "permission_denied", "Permission denied: removed from swarm")

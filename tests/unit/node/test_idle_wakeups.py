@@ -1,4 +1,4 @@
-"""A manager wakes for what time brings, and not for ticks that only count."""
+"""An idle manager wakes for deadlines, and skips ticks that only advance a counter."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def longest_nap(bench: Bench, station: Station) -> float:
     return max(naps)
 
 
-def test_managers_without_work_sleep_through_their_ticks() -> None:
+def test_idle_managers_do_not_wake_for_every_tick() -> None:
     bench = Bench.formed(3)
     bench.wait(1.0)
     assert longest_nap(bench, bench["m1"]) > 1  # until the next heartbeat
     assert longest_nap(bench, bench["m2"]) > ELECTION_TICKS / 2
 
 
-def test_a_follower_that_overslept_hears_its_leader_before_it_stands() -> None:
+def test_follower_that_wakes_late_reads_heartbeats_before_campaigning() -> None:
     bench = Bench.formed(3)
     follower = bench["m2"]
     bench.now += 10.0

@@ -1,4 +1,4 @@
-"""Versions of a stack's secret, which exchange their names, and the specs that had them before."""
+"""Versions of a stack's secret swap names, and existing specs keep their references."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def web(id: str, name: str) -> ServiceSpec:
     return ServiceSpec("web", TaskSpec(container=container))
 
 
-def test_a_version_takes_the_name_of_the_first() -> None:
+def test_new_secret_version_takes_over_the_original_name() -> None:
     desk = Desk(format=FORMAT)
     first = desk.ask(CreateSecret(SecretSpec("key"), sealed(1)))
     second = desk.ask(CreateSecret(SecretSpec("key_v2"), sealed(2), version_of="key"))

@@ -1,4 +1,4 @@
-"""The second half of a decision: which reconcilers are asked, and when the next one is due."""
+"""Which reconcilers run after a change, and when the next one is due."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_reconciler_is_asked_when_it_may_care_or_is_due(
     assert asked.shown == shown
 
 
-def test_only_those_that_watch_a_kind_are_asked_about_it_alone() -> None:
+def test_reconciler_runs_only_for_the_kinds_that_it_watches() -> None:
     tx = Store().begin(1, 10.0)
     tx.create(VOLUME, WHY)
     all_kinds, picky, due = Asked(), Picky(), Picky(due_at=10.0)

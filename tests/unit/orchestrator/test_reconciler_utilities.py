@@ -1,4 +1,4 @@
-"""Deadlines, who came last, the victims' order, the table of reasons."""
+"""The deadline queue, recency tracking, scale-down order and the table of reasons."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pyswarm.orchestrator.recent import Age, RecentHolders
 from pyswarm.orchestrator.replicated import victim_slots
 
 
-def test_deadlines_move_and_go() -> None:
+def test_deadlines_can_be_rescheduled_and_removed() -> None:
     deadlines: Deadlines[str] = Deadlines()
     for number in range(200):
         deadlines.set(f"k{number:03}", 5.0)
@@ -34,7 +34,7 @@ def _age(created_at: float, name: str = "") -> Age:
     return (created_at, 2, name, 0, name)
 
 
-def test_recent_falls_back_to_who_is_left() -> None:
+def test_recent_returns_the_latest_remaining_item() -> None:
     recent: RecentHolders[int] = RecentHolders()
     assert recent.last() is None
     for number in (3, 1, 2):
@@ -65,7 +65,9 @@ def _task(slot: int, node_id: str, state: TaskState = TaskState.RUNNING) -> Task
         ({1: "A", 2: "B"}, 0, [1, 2]),
     ],
 )
-def test_victims(placed: dict[int, str], keep: int, victims: list[int]) -> None:
+def test_scale_down_chooses_the_expected_slots(
+    placed: dict[int, str], keep: int, victims: list[int]
+) -> None:
     """``!`` marks a task that does not run."""
     alive = {
         slot: [

@@ -76,7 +76,7 @@ def test_a_snapshot_that_cannot_be_saved_is_tried_again_later() -> None:
     bench.check()
 
 
-def test_an_answer_about_another_snapshot_means_nothing() -> None:
+def test_result_for_another_snapshot_is_ignored() -> None:
     bench = Bench.formed(1, spec=small_log(interval=10_000))
     seat = bench["m1"].node.manager.replica.id
     bench.step("m1", SnapshotSaved(3, seat))
@@ -96,7 +96,7 @@ def refuse(bench: Bench, name: str, *, is_final: bool = False) -> list[int]:
     return [ready.number for ready in readies]
 
 
-def test_what_was_refused_is_given_again_in_order() -> None:
+def test_failed_writes_are_retried_in_order() -> None:
     """The rest waits behind it, however much there is and however often it comes."""
     bench = Bench.formed(3)
     m3 = bench["m3"]
@@ -124,7 +124,7 @@ def test_what_was_refused_is_given_again_in_order() -> None:
     bench.check()
 
 
-def test_nothing_is_written_twice_because_a_refusal_came_late() -> None:
+def test_late_write_failure_causes_no_duplicate_write() -> None:
     """Given again behind later writes it would cut their entries off, after they were promised."""
     bench = Bench.formed(3)
     m3 = bench["m3"]
@@ -152,7 +152,7 @@ def test_nothing_is_written_twice_because_a_refusal_came_late() -> None:
     bench.check()
 
 
-def test_a_member_that_cannot_write_neither_leads_nor_stands() -> None:
+def test_member_that_cannot_write_neither_leads_nor_campaigns() -> None:
     bench = Bench.formed(3)
     m1 = bench["m1"]
     m1.is_disk_held = True
@@ -176,7 +176,7 @@ def test_a_member_that_cannot_write_neither_leads_nor_stands() -> None:
     assert error.details["reachable"] == 1 and error.details["managers"] == 3
 
 
-def test_a_disk_that_failed_is_given_nothing_more() -> None:
+def test_permanently_failed_disk_gets_no_more_writes() -> None:
     bench = Bench.formed(3)
     m3 = bench["m3"]
     m3.is_disk_held = True
@@ -315,7 +315,7 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
     assert HardState(epoch=7).epoch == m3.node.manager.replica.epoch
 
 
-def test_who_has_just_started_gives_the_others_time_to_be_heard() -> None:
+def test_restarted_manager_assumes_peers_are_reachable_at_first() -> None:
     """Or a manager that starts again would call its swarm lost before anyone could answer."""
     bench = Bench.formed(3)
     bench.crash("m3")
