@@ -9,9 +9,11 @@ that one applies instead.
 from __future__ import annotations
 
 from pyswarm.model.objects import Task
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import RestartCondition, TaskState
 
 STEADY_S = 300.0  # a failure after running this long counts as the first in a row
+
+EARLY_EXIT_S = 30.0  # a program that exits with 0 after running this long has done so on purpose
 
 NODE_RESTARTED = "node restarted"
 """The error of a task that did not survive a restart of its node."""
@@ -24,6 +26,16 @@ def ended_by_itself(task: Task) -> bool:
     """Return whether the task exited or could not start, as opposed to losing its node."""
     is_own = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
     return is_own and task.err not in (NODE_RESTARTED, NODE_UNFIT)
+
+
+def exited_early(task: Task) -> bool:
+    """Return whether a task that should keep running exited with 0 soon after its start, as a
+    program does that puts itself in the background or has nothing to do."""
+    if task.state is not TaskState.COMPLETE or task.job_iteration is not None:
+        return False
+    policy = task.spec.restart
+    is_restarted = policy is None or policy.condition is RestartCondition.ANY
+    return is_restarted and task.status_at - (task.running_at or task.created_at) < EARLY_EXIT_S
 
 
 def failures_in_row(task: Task) -> int:

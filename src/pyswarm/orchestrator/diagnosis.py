@@ -23,7 +23,7 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.backoff import ended_by_itself, exited_early
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.replicas import has_stopped, policy_in
 from pyswarm.orchestrator.conditions import (
@@ -224,7 +224,11 @@ def _lack(rejected: list[Rejected], nodes: int) -> str:
 def is_trouble(task: Task) -> bool:
     """Return whether a task failed, or waits for a reason that users should know."""
     is_waiting = task.state < TaskState.RUNNING and task.desired_state <= TaskState.COMPLETE
-    return task.state in FAILED or (is_waiting and bool(task.err))
+    return _has_failed(task) or (is_waiting and bool(task.err))
+
+
+def _has_failed(task: Task) -> bool:
+    return task.state in FAILED or exited_early(task)
 
 
 def latest(tasks: Iterable[Task]) -> Task | None:
@@ -239,7 +243,7 @@ def place_of(task: Task) -> tuple[str, int | str]:
 
 def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
     """Return why the latest failed task of each slot or node failed, by :func:`place_of`."""
-    failed = sorted((one for one in tasks if one.state in FAILED), key=lambda one: one.status_at)
+    failed = sorted((one for one in tasks if _has_failed(one)), key=lambda one: one.status_at)
     return {place_of(one): describe_problem(one) for one in failed}
 
 
@@ -258,7 +262,7 @@ def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
     last = latest(troubled)
     if last is None:
         return None
-    failed = [one for one in troubled if one.state in FAILED and one.spec_version == spec_version]
+    failed = [one for one in troubled if _has_failed(one) and one.spec_version == spec_version]
     places = {one.slot or one.node_id for one in failed}
     is_repeated = last in failed and len(failed) > len(places)
     own = filter(ended_by_itself, failed)

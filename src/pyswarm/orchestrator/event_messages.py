@@ -13,7 +13,7 @@ from typing import Any
 
 from pyswarm.machine import Reason
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
-from pyswarm.model.backoff import retry_note
+from pyswarm.model.backoff import exited_early, retry_note
 from pyswarm.model.objects import UNHEALTHY_REASON
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.step_notes import split
@@ -84,6 +84,8 @@ def describe_problem(task: Task) -> str:
         return note or ("waits for its health check" if _is_checked(task) else "")
     if note and task.err.endswith(UNHEALTHY_REASON):
         return note
+    if exited_early(task):
+        return "the program ended with exit code 0, but a service must keep running"
     return describe_error(task.err)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from pyswarm.orchestrator.diagnosis import specific_reason, summarize
+from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
 from pyswarm.testing import LocalSwarm
 
 
@@ -79,3 +79,33 @@ async def test_a_manager_without_a_leader_reports_how_old_its_state_is() -> None
         assert abs(status.stale_since - crashed_at) < 1
         reachable = [one.hostname for one in status.managers if one.reachability == "reachable"]
         assert reachable == ["node-3"]
+
+
+async def test_a_program_that_keeps_exiting_with_0_never_looks_healthy() -> None:
+    async def brief(task) -> None:
+        await trio.sleep(3)
+
+    async def recycled(task) -> None:
+        await trio.sleep(40)
+
+    images = {"brief": brief, "recycled": recycled}
+    async with LocalSwarm(managers=1, workers=0, images=images, virtual_time=True) as swarm:
+        cluster = swarm["node-1"]
+        create = cluster.services.create
+        looping = await create("looping", image="brief")
+        fine = [
+            await create("recycled", image="recycled"),
+            await create("once", image="brief", restart_condition="on-failure"),
+            await create(
+                "job", image="brief", mode="replicated-job", replicas=50, max_concurrent=1
+            ),
+        ]
+        await swarm.advance(5)
+        for _ in range(30):
+            now = cluster._member.now()
+            found = await summary(looping, now)
+            assert service_state(looping.value, found) == "failing"
+            assert "exit code 0" in found.problem
+            assert [(await summary(one, now)).problem for one in fine] == ["", "", ""]
+            await swarm.advance(2)
+        assert found.problem.startswith("keeps failing")
