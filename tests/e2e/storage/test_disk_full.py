@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster
-from pyswarm.errors import Unavailable
+from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import Request, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.runtime import MemoryNetwork
@@ -102,6 +102,18 @@ async def test_one_manager_waits_for_room(tmp_path: Path, disks: list[Disk]) -> 
         await cluster.wait_ready(timeout=WAIT_S)
         assert (await cluster.status()).version > version
         assert sorted(one.name for one in await cluster.services.list()) == ["later", "web"]
+
+
+async def test_a_node_that_is_not_ready_names_its_full_disk(
+    tmp_path: Path, disks: list[Disk]
+) -> None:
+    async with one_node(state_dir=tmp_path) as cluster:
+        disks[0].code = errno.ENOSPC
+        with pytest.raises(Unavailable):
+            await one_try(cluster, "refused")
+        with pytest.raises(DeadlineExceeded, match="No space left on device"):
+            await cluster.wait_ready(timeout=0.1)
+        disks[0].code = 0
 
 
 async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list[Disk]) -> None:

@@ -7,6 +7,7 @@ import trio
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.model import NodeState, Role
 from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.self_check import own_problem
 from pyswarm.sdk.backends.protocols import with_timeout
 
 PAUSE_S = 0.01  # the polling interval for what no commit announces: a session, a vote
@@ -22,7 +23,7 @@ async def wait_ready(node: RunningNode, timeout: float | None) -> None:
     """Wait until the node has a session and, as a manager, the leader reports it as ready."""
 
     def late() -> SwarmError:
-        reason = node.machine.agent.reason or "there is no leader"
+        reason = own_problem(node) or node.machine.agent.reason or "there is no leader"
         return DeadlineExceeded(f"the node is not ready within {timeout:g} s: {reason}")
 
     async def wait() -> None:
@@ -45,7 +46,8 @@ async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
             await trio.sleep(PAUSE_S)
 
     def late() -> SwarmError:
-        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s")
+        why = f": {problem}" if (problem := own_problem(node)) else ""
+        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{why}")
 
     await with_timeout(wait, timeout, late)
 
