@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm.cli.output import logs_as_warnings
 from pyswarm.cli.waiting import WaitNotices, lacks_leader
 from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
@@ -155,6 +156,7 @@ def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
     url = _socket_of(address) if _is_state_dir(address) else address
     secret = _secret_for(address)
     with ExitStack() as stack:
+        stack.enter_context(logs_as_warnings())
         notices = stack.enter_context(WaitNotices(f"an answer from {address}").running())
         try:
             cluster = stack.enter_context(Cluster.connect(url, write=write, secret=secret))

@@ -10,7 +10,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, pairs
+from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
@@ -92,15 +92,16 @@ def _by_subnet(subnets: tuple[str, ...], values: tuple[str, ...], flag: str) -> 
 
 
 @network.command()
+@filter_option()
 @QUIET_LIST
 @FORMAT
 @STALE
 @CONTROL
 @JSON
-def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the networks."""
     with connected(control) as cluster:
-        found = sorted(cluster.networks.list(stale=stale), key=lambda one: one.name)
+        found = sorted(cluster.networks.list(stale=stale, **filters), key=lambda one: one.name)
     rows = [
         {
             "id": one.id,
@@ -119,9 +120,10 @@ def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
 @SEVERAL
 @PRETTY
 @INSPECT_FORMAT
+@STALE
 @CONTROL
 @JSON
-def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about networks, as JSON."""
 
     def as_in_docker(one: Network) -> dict[str, Any]:
@@ -131,7 +133,7 @@ def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -
         return show_network(one, MAX_VERSION)
 
     with connected(control) as cluster:
-        found = [cluster.networks.get(name).value for name in names]
+        found = [cluster.networks.get(name, stale=stale).value for name in names]
     print_inspected(found, as_in_docker, pretty=pretty)
 
 

@@ -10,7 +10,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import NODES
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
-from pyswarm.cli.options import QUIET_LIST, WAITING, AliasGroup, check_detach, pairs
+from pyswarm.cli.options import QUIET_LIST, WAITING, AliasGroup, check_detach, filter_option, pairs
 from pyswarm.cli.output import JSON, PRETTY, print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
 from pyswarm.errors import NotFound
@@ -33,8 +33,8 @@ def node() -> None:
     """
 
 
-def _get(cluster: Cluster, name: str) -> NodeHandle:
-    return cluster.nodes.get(cluster.node_id if name == "self" else name)
+def _get(cluster: Cluster, name: str, *, stale: bool = False) -> NodeHandle:
+    return cluster.nodes.get(cluster.node_id if name == "self" else name, stale=stale)
 
 
 def _change(
@@ -49,15 +49,16 @@ def _change(
 
 
 @node.command()
+@filter_option("node.label", "role", "membership")
 @QUIET_LIST
 @FORMAT
 @STALE
 @CONTROL
 @JSON
-def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the nodes."""
     with connected(control) as cluster:
-        nodes = sorted(cluster.nodes.list(stale=stale), key=lambda one: one.name)
+        nodes = sorted(cluster.nodes.list(stale=stale, **filters), key=lambda one: one.name)
         managers = cluster.status().managers
     leaders = {one.node_id for one in managers if one.is_leader}
     lost = {one.node_id for one in managers if one.reachability == "unreachable"}
@@ -100,12 +101,13 @@ def ps(names: tuple[str, ...], **options: Any) -> None:
 @SEVERAL
 @PRETTY
 @INSPECT_FORMAT
+@STALE
 @CONTROL
 @JSON
-def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about nodes, as JSON."""
     with connected(control) as cluster:
-        nodes = [_get(cluster, name).value for name in names]
+        nodes = [_get(cluster, name, stale=stale).value for name in names]
         managers = {one.node_id: one for one in cluster.status().managers}
 
     def as_in_docker(one: Node) -> dict[str, Any]:

@@ -20,6 +20,34 @@ QUIET_PROGRESS = click.option("-q", "--quiet", is_flag=True, help="Do not show p
 DETACH = click.option(
     "-d", "--detach", is_flag=True, help="Do not wait until the change has taken effect."
 )
+NO_TRUNC = click.option(
+    "--no-trunc", is_flag=True, expose_value=False, help="Do not truncate, which is the default."
+)
+
+
+def filter_option(*more_keys: str) -> Callable[[Any], Any]:
+    """Return the option ``--filter``, for the keys that all lists have and ``more_keys``. The
+    parameter ``filters`` receives the keywords for the ``list`` method of a collection."""
+    keys = ("id", "name", "label", *more_keys)
+    known = ", ".join(keys)
+
+    def parse(ctx: click.Context, param: click.Parameter, given: Iterable[str]) -> dict[str, Any]:
+        found: dict[str, list[str]] = {}
+        for key, _, value in (one.partition("=") for one in given):
+            if key not in keys or not value:
+                raise click.UsageError(f"--filter takes KEY=VALUE, with a key among {known}")
+            found.setdefault(key.replace("-", "_").replace(".", "_"), []).append(value)
+        return found
+
+    return click.option(
+        "-f",
+        "--filter",
+        "filters",
+        multiple=True,
+        metavar="KEY=VALUE",
+        callback=parse,
+        help=f"Select by {known} (repeatable).",
+    )
 
 
 class AliasGroup(click.Group):

@@ -7,9 +7,11 @@ escapes control characters, so that such text cannot control the terminal or for
 from __future__ import annotations
 
 import json
+import logging
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import zip_longest
 from pathlib import Path
 from types import MappingProxyType
@@ -25,6 +27,9 @@ if TYPE_CHECKING:
     from pyswarm.model import Task
 
 LINE_MAX = 1_000_000  # a long string in YAML is not wrapped
+
+USER_MAPPINGS = ("labels", "options", "sysctls")
+"""The endings of fields whose keys the user chooses, so that an empty value has a meaning."""
 
 AS_JSON = "pyswarm.json"
 """The key in ``Context.meta`` of whether the command was given ``--json``."""
@@ -85,6 +90,27 @@ def print_warning(message: str, *, as_json: bool = False) -> None:
         print_json({"warning": message}, err=True)
     else:
         print_line(f"Warning: {message}", err=True)
+
+
+class _WarningHandler(logging.Handler):
+    """Prints log records as the command's own warnings, from any thread."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self._as_json = wants_json()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        print_warning(record.getMessage(), as_json=self._as_json)
+
+
+@contextmanager
+def logs_as_warnings() -> Iterator[None]:
+    """Print the library's log records as warnings, unless the program has configured logging."""
+    before, logging.lastResort = logging.lastResort, _WarningHandler()
+    try:
+        yield
+    finally:
+        logging.lastResort = before
 
 
 def print_output(text: str, *, err: bool = False) -> None:
@@ -169,8 +195,16 @@ def _without_empty(value: Any) -> Any:
         return [_without_empty(one) for one in value]
     if not isinstance(value, dict):
         return value
-    fields = {key: _without_empty(one) for key, one in value.items()}
+    fields = {key: _pretty_field(key, one) for key, one in value.items()}
     return {key: one for key, one in fields.items() if one not in (None, "", [], {})}
+
+
+def _pretty_field(key: str, value: Any) -> Any:
+    if key.endswith(USER_MAPPINGS):
+        return value
+    if key.endswith("_at") and isinstance(value, float):
+        return format_time(value) if value else None
+    return _without_empty(value)
 
 
 def print_rows(

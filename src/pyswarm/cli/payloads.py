@@ -9,7 +9,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, pairs
+from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
 from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
@@ -55,14 +55,15 @@ def _group(kind: str, summary: str) -> click.Group:
         print_result({"id": made.id, "name": made.name}, made.id)
 
     @group.command(help=f"List the {collection}.")
+    @filter_option()
     @QUIET_LIST
     @FORMAT
     @STALE
     @CONTROL
     @JSON
-    def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+    def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
         with connected(control) as cluster:
-            found = getattr(cluster, collection).list(stale=stale)
+            found = getattr(cluster, collection).list(stale=stale, **filters)
         rows = [
             {"id": x.id, "name": x.name, "created_at": x.created_at, "labels": dict(x.spec.labels)}
             for x in found

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.formatting import INSPECT_FORMAT
 from pyswarm.cli.options import TIMEOUT, WAITING, AliasGroup, check_detach, counts
@@ -245,14 +245,15 @@ def resume(name: str, control: str, **values: Any) -> None:
 @SEVERAL
 @PRETTY
 @INSPECT_FORMAT
+@STALE
 @CONTROL
 @JSON
-def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about services, as JSON."""
     from pyswarm.docker.api.convert.services import show_service
 
     with connected(control) as cluster:
-        found = [cluster.services.get(name).value for name in names]
+        found = [cluster.services.get(name, stale=stale).value for name in names]
     print_inspected(found, show_service, pretty=pretty)
 
 

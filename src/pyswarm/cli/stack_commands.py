@@ -15,7 +15,7 @@ import click
 from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import STACKS
 from pyswarm.cli.formatting import FORMAT
-from pyswarm.cli.options import QUIET_LIST, TIMEOUT, WAITING, check_detach, with_options
+from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, TIMEOUT, WAITING, check_detach, with_options
 from pyswarm.cli.output import (
     JSON,
     print_document,
@@ -290,6 +290,7 @@ def services(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -
 
 @stack.command()
 @NAME
+@NO_TRUNC
 @QUIET_LIST
 @FORMAT
 @STALE

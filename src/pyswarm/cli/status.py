@@ -12,7 +12,7 @@ import click
 from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.formatting import FORMAT
-from pyswarm.cli.options import QUIET_LIST, with_options
+from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, with_options
 from pyswarm.cli.output import (
     JSON,
     format_time,
@@ -182,15 +182,17 @@ def _counts(found: Mapping[str, int]) -> str:
 
 
 @click.command()
+@filter_option("mode")
 @QUIET_LIST
 @FORMAT
 @STALE
 @CONTROL
 @JSON
-def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the services, with their running and wanted tasks."""
     with connected(control) as cluster:
-        print_services(cluster, quiet=quiet, stale=stale)
+        only = {x.id for x in cluster.services.list(stale=stale, **filters)} if filters else None
+        print_services(cluster, only, quiet=quiet, stale=stale)
 
 
 def print_services(
@@ -224,17 +226,10 @@ def print_services(
     print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
 
 
-TASK_FILTERS = ("desired-state", "id", "name", "node")
 TASK_OPTIONS: Callable[[Any], Any] = with_options(
     click.option("-a", "--all", "ended", is_flag=True, help="Show tasks that have ended, too."),
-    click.option(
-        "-f",
-        "--filter",
-        "filters",
-        multiple=True,
-        metavar="KEY=VALUE",
-        help=f"Select by {', '.join(TASK_FILTERS)} (repeatable).",
-    ),
+    filter_option("desired-state", "node"),
+    NO_TRUNC,
     QUIET_LIST,
     FORMAT,
     STALE,
@@ -256,7 +251,7 @@ def list_tasks(
     selection: dict[str, list[str]],
     *,
     ended: bool,
-    filters: tuple[str, ...],
+    filters: dict[str, Any],
     quiet: bool,
     stale: bool,
     control: str,
@@ -266,13 +261,9 @@ def list_tasks(
     from pyswarm.model import TaskState
     from pyswarm.orchestrator.diagnosis import last_failures, place_of
 
-    wanted: dict[str, Any] = {}
-    for key, _, value in (one.partition("=") for one in filters):
-        if key not in TASK_FILTERS or not value or key in selection:
-            known = ", ".join(one for one in TASK_FILTERS if one not in selection)
-            raise click.UsageError(f"--filter takes KEY=VALUE, with a key among {known}")
-        wanted.setdefault(key.replace("-", "_"), []).append(value)
-    wanted |= {key: values for key, values in selection.items() if values}
+    if twice := filters.keys() & selection.keys():
+        raise click.UsageError(f"--filter cannot select by {twice.pop()}, which the arguments do")
+    wanted = filters | {key: values for key, values in selection.items() if values}
     with connected(control) as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
         tasks = [one.value for one in cluster.tasks.list(stale=stale, **wanted)]

@@ -422,7 +422,9 @@ def apply_forms(
             check_port_count(items)
         added = [entry for item in items for entry in form.entries(item)]
         if name == "network":
-            removed = [network_id(target) for target in removed]
+            # A network that is not attached keeps the caller's name for it, for the error.
+            attached = {form.key(one) for one in _present(spec, form)}
+            removed = [network_id(x) if network_id(x) in attached else x for x in removed]
             added = [attrs.evolve(one, target=network_id(one.target)) for one in added]
         spec = _changed(spec, form, removed, added)
     return spec

@@ -239,7 +239,15 @@ def _may_have_run() -> Iterator[None]:
     """Mark the errors of this block as having an unknown outcome, because the job exists."""
     try:
         yield
-    except (Unavailable, LeaseLost) as error:
+    except LeaseLost as error:  # its hint is for callers that have chosen a lock and its ttl
+        lost = LeaseLost(
+            f"the job was abandoned, because {error.message}",
+            hint="it may have run in part or in full; check the swarm's status, and run it again "
+            "if that is safe",
+            details=error.details,
+        )
+        raise with_unknown_outcome(lost) from None
+    except Unavailable as error:
         with_unknown_outcome(error)
         raise
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
+import yaml
 from click.testing import CliRunner
 
 import pyswarm
@@ -194,6 +195,50 @@ def test_configs_and_secrets_reach_tasks(run):
     run("secret rm mysql_password")
 
 
+def test_lists_take_filters(run):
+    for name in ("web", "db"):
+        run(f"service create -d --name {name} --label tier={name} nginx")
+        run(f"network create --label tier={name} {name}")
+        run(f"secret create --label tier={name} {name} -", input="text")
+        run(f"config create --label tier={name} {name} -", input="text")
+    for kind in ("service", "network", "secret", "config"):
+        for condition in ("name=we", "label=tier=web"):
+            assert run(f"{kind} ls -f {condition} --format '{{{{.Name}}}}'") == "web"
+        assert "a key among id, name, label" in run.refused(f"{kind} ls --filter colour=red")
+    assert run("service ls -q --filter mode=global") == ""
+    assert run("node ls -q --filter role=worker") == ""
+    run("node update --label-add foo self")
+    assert run("node ls --filter node.label=foo --format '{{.Hostname}}'") == "manager1"
+    eventually(lambda: "web.1" in run("service ps --no-trunc web"))
+
+
+def test_pretty_output_has_empty_labels_and_readable_times(run):
+    run("node update --label-add foo --label-add made_at=5 self")
+    (node,) = yaml.safe_load(run("node inspect self --pretty"))
+    assert node["spec"]["labels"] == {"foo": "", "made_at": "5"}
+    assert time.strptime(node["created_at"], "%Y-%m-%d %H:%M:%S")
+
+
+def test_a_network_that_is_not_attached_is_called_by_its_name(run):
+    run("network create back")
+    run("service create -d --name web nginx")
+    assert "has no network back" in run.refused("service update --network-rm back web")
+
+
+def test_a_run_that_loses_the_quorum_reports_the_job_in_json(run):
+    run.join("manager2", "manager")
+    argv = run.argv("run --json --constraint node.hostname==manager1 sleep 1000")
+    with subprocess.Popen(argv, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            eventually(lambda: "Running" in run("ps -a --format {{.CurrentState}}"))
+            run.stop("manager2", signal.SIGKILL)
+            lines = [json.loads(line) for line in process.stderr]
+        finally:
+            process.kill()
+    assert lines[-1]["error"]["message"].startswith("the job was abandoned")
+    assert "ttl" not in lines[-1]["error"]["hint"]
+
+
 def test_a_stack_lists_its_services(run, tmp_path):
     (tmp_path / "stack.yml").write_text("services: {web: {image: nginx}}")
     run(f"service create --name other {FAST} redis")
@@ -227,6 +272,9 @@ def test_a_manager_without_a_quorum_says_so_and_can_be_backed_up(run):
     for line in ("ls", "ps", backup):
         assert "add --stale" in run.refused(line)
     assert "web" in run("ls --stale") and "web.1" in run("ps --stale")
+    for line in ("node inspect self", "service inspect web", "network inspect ingress"):
+        assert "add --stale" in run.refused(line)
+        assert len(json.loads(run(f"{line} --stale"))) == 1
     assert "files" in run(f"{backup} --stale")
     run("swarm init --force-new-cluster")
     assert run("service ls --format '{{.Name}}'") == "web"
