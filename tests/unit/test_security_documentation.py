@@ -28,7 +28,7 @@ def test_every_case_names_tests_that_exist() -> None:
             assert name in defined, f"{path} has no {name}"
 
 
-def test_all_that_can_be_stolen_is_there() -> None:
+def test_security_model_covers_every_stealable_asset() -> None:
     text = " ".join(case.splitlines()[0] for case in cases())
     for thing in ("worker", "manager", "token", "backup", "disk", "unlock key"):
         assert thing in text

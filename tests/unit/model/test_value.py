@@ -249,6 +249,6 @@ def test_request_body_type_is_validated() -> None:
         make("r1", "create")
 
 
-def test_networks_take_lists() -> None:
+def test_network_spec_accepts_driver_options_as_a_dict() -> None:
     make: Any = NetworkSpec
     assert make("n", driver_options={"a": "b"}).driver_options == {"a": "b"}

@@ -149,7 +149,7 @@ def test_request_without_a_leader_fails_at_once_with_the_reason() -> None:
         assert_nobody_leads(bench.error("m3", token), 1, 3)
 
 
-def test_while_an_election_goes_on_both_are_counted() -> None:
+def test_no_leader_error_during_an_election_counts_reachable_managers() -> None:
     bench = Bench.formed(3)
     bench.crash("m1")
     bench.is_lost = lambda letter: (

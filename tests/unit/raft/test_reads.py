@@ -108,7 +108,7 @@ def test_a_forwarded_read_that_is_lost_is_asked_again() -> None:
     assert answered(cluster, 2) == ["mark"]
 
 
-def test_forwarded_reads_are_given_back_when_the_leader_changes() -> None:
+def test_forwarded_reads_are_aborted_when_the_leader_changes() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster[2].read_index("mark")
@@ -118,7 +118,7 @@ def test_forwarded_reads_are_given_back_when_the_leader_changes() -> None:
     assert cluster.nodes[2].aborted_reads == ["mark"]
 
 
-def test_an_answer_to_an_earlier_life_answers_nothing() -> None:
+def test_read_reply_from_before_a_restart_is_ignored() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster[2].read_index("old")
@@ -175,7 +175,7 @@ def test_a_lease_answers_without_a_round_trip_until_it_ends() -> None:
     assert answered(cluster, 1) == ["in time"]
 
 
-def test_followers_keep_the_promise_that_a_lease_rests_on() -> None:
+def test_followers_do_not_vote_during_the_leaders_lease() -> None:
     cluster = leased()
     term = cluster[2].term
     cluster[2].step_down()
@@ -185,7 +185,7 @@ def test_followers_keep_the_promise_that_a_lease_rests_on() -> None:
     assert (cluster[2].term, cluster[2].role) == (term, Role.FOLLOWER)
 
 
-def test_a_restarted_member_keeps_the_promise_it_may_have_made() -> None:
+def test_restarted_member_does_not_vote_while_a_lease_may_last() -> None:
     cluster = leased()
     cluster.crash(2)
     cluster.restart(2)
@@ -219,7 +219,7 @@ def test_leadership_is_transferred_without_waiting(to: int | None) -> None:
     assert cluster[2].is_leader_ready
 
 
-def test_a_lagging_heir_catches_up_first() -> None:
+def test_lagging_transferee_catches_up_first() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster.isolate(3)
@@ -235,7 +235,7 @@ def test_a_lagging_heir_catches_up_first() -> None:
     assert len(cluster.nodes[3].commands) == 10
 
 
-def test_a_lagging_heir_gets_a_snapshot_first() -> None:
+def test_lagging_transferee_gets_a_snapshot_first() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster.isolate(3)
@@ -247,7 +247,7 @@ def test_a_lagging_heir_gets_a_snapshot_first() -> None:
     assert cluster.leaders == [3]
 
 
-def test_a_transfer_to_nobody_is_given_up() -> None:
+def test_transfer_to_an_unreachable_member_is_abandoned() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster.crash(3)
@@ -258,7 +258,7 @@ def test_a_transfer_to_nobody_is_given_up() -> None:
     assert cluster.nodes[2].commands == [b"goes on"]
 
 
-def test_a_lost_order_to_campaign_is_repeated() -> None:
+def test_lost_timeout_now_message_is_resent() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster[1].transfer_leadership(2)

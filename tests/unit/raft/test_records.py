@@ -1,4 +1,4 @@
-"""The format of what lies on disk, without a disk."""
+"""The on-disk record format, tested in memory."""
 
 from __future__ import annotations
 
@@ -62,13 +62,13 @@ def file_of(made: RecordCodec, *groups: list[tuple[int, bytes]]) -> bytes:
     return data
 
 
-def test_header_and_back() -> None:
+def test_header_round_trips() -> None:
     data = HEADER.encode()
     assert len(data) == HEADER_BYTES
     assert decode_header(data, SEGMENT, "f") == HEADER
 
 
-def test_header_refusals() -> None:
+def test_damaged_or_newer_header_is_rejected() -> None:
     data = HEADER.encode()
     for place in (0, 12, 20, 60, 100, 150, 255):
         bad = data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
@@ -91,7 +91,7 @@ def test_header_refusals() -> None:
     blank=st.integers(0, 100),
 )
 @settings(max_examples=60)
-def test_groups_and_back(groups, sealed, blank) -> None:
+def test_record_groups_round_trip(groups, sealed, blank) -> None:
     made = codec(sealed)
     data = file_of(made, *groups)
     scan = made.scan(data + bytes(blank), "f")
@@ -102,7 +102,7 @@ def test_groups_and_back(groups, sealed, blank) -> None:
 
 @given(cut=st.integers(0, 400), sealed=st.booleans(), tail=st.binary(max_size=30))
 @settings(max_examples=150)
-def test_any_cut_leaves_whole_groups(cut, sealed, tail) -> None:
+def test_truncation_at_any_byte_leaves_whole_groups(cut, sealed, tail) -> None:
     made = codec(sealed)
     groups = [[(1, b"a" * 20), (2, b"b")], [(2, b"c" * 30)], [(3, b"d"), (3, b"e" * 9), (3, b"")]]
     ends = [len(file_of(made, *groups[:count])) for count in range(4)]
@@ -114,7 +114,7 @@ def test_any_cut_leaves_whole_groups(cut, sealed, tail) -> None:
     assert [record.body for record in scan.records] == [b for g in groups[:count] for _, b in g]
 
 
-def test_a_record_of_another_file_is_none_of_ours() -> None:
+def test_record_from_another_file_is_not_accepted() -> None:
     ours = codec()
     theirs = RecordCodec(FileHeader(SEGMENT, 8, 41, b"swarm", b"node", salt=b"t" * 16), None)
     data = file_of(ours, [(1, b"x")])
@@ -123,7 +123,7 @@ def test_a_record_of_another_file_is_none_of_ours() -> None:
     assert [record.body for record in scan.records] == [b"x"] and scan.torn
 
 
-def test_a_command_that_looks_like_a_record_is_none() -> None:
+def test_command_data_resembling_a_record_is_not_read_as_one() -> None:
     """A user's data may hold anything, a later group's record too: at its place it does not check,
     so a torn tail with it stays a torn tail."""
     made = codec()
@@ -138,7 +138,7 @@ def read_back(pair: tuple[int, bytes]):
     return decode_log_record(Record(*pair, 256, 1, True), "f")
 
 
-def test_bodies() -> None:
+def test_record_bodies_round_trip() -> None:
     state = HardState(5, None, 77)
     assert read_back(encode_hard_state(state)) == state
     assert read_back(encode_hard_state(HardState(5, 3))) == HardState(5, 3, 0)
@@ -163,7 +163,7 @@ def test_entries_are_gathered_up_to_a_size() -> None:
     assert [entry for run in runs for entry in run] == log
 
 
-def test_snapshots() -> None:
+def test_snapshot_round_trips_and_damage_is_detected() -> None:
     members = Configuration((Member(1, context=b"a"), Member(4, False)), 5, 2)
     snapshot = Snapshot(10, 3, members, (b"one", b"two" * 100))
     records = [Record(type, body, 256, 1, False) for type, body in snapshot_records(snapshot)]

@@ -47,7 +47,7 @@ def test_proposals_are_applied_everywhere_in_order() -> None:
     assert [cluster.nodes[id].commands for id in (1, 2, 3)] == [[b"a", b"b"]] * 3
 
 
-def test_an_append_may_bring_the_news_of_a_commit() -> None:
+def test_append_can_carry_the_commit_notification() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     leader = cluster[1]
@@ -246,7 +246,7 @@ def test_old_appends_do_not_shorten_the_log() -> None:
     assert cluster.nodes[2].commands == [b"a", b"b", b"c"]
 
 
-def test_doubled_and_overtaken_appends_come_out_in_order() -> None:
+def test_duplicated_and_reordered_appends_are_applied_in_order() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     for number in range(6):
@@ -334,7 +334,7 @@ def test_back_pressure_counts_uncommitted_bytes() -> None:
         cluster[1].propose(bytes(ENTRY_BYTES_MAX + 1))
 
 
-def test_a_commit_is_told_to_idle_followers_at_once() -> None:
+def test_commit_is_sent_to_idle_followers_at_once() -> None:
     """They must not wait for the next heartbeat to apply."""
     cluster = LocalRaft(3)
     cluster.elect(1)

@@ -88,7 +88,7 @@ def test_heartbeats_go_between_the_chunks() -> None:
     assert len(chunks) <= 1
 
 
-def test_lost_doubled_and_overtaken_chunks() -> None:
+def test_snapshot_survives_lost_duplicated_and_reordered_chunks() -> None:
     cluster = lagging_cluster(commands=60, max_inflight_chunks=4)
     snapshot_begins(cluster)
     lost = 0
@@ -139,7 +139,7 @@ def test_a_receiver_that_restarts_begins_anew() -> None:
     assert cluster[3].commit_index == cluster[1].commit_index
 
 
-def test_a_snapshot_against_a_concurrent_append() -> None:
+def test_snapshot_and_concurrent_appends_leave_a_consistent_log() -> None:
     """An append that is ahead of the snapshot arrives first; and one that is behind, after."""
     cluster = lagging_cluster()
     chunks = snapshot_begins(cluster)
@@ -168,7 +168,7 @@ def test_a_snapshot_against_a_concurrent_append() -> None:
     assert cluster.nodes[3].commands == [b"new"]
 
 
-def test_a_snapshot_of_what_the_log_holds_replaces_nothing() -> None:
+def test_snapshot_covered_by_the_log_replaces_nothing() -> None:
     """5.3: "retain log entries following it and reply"."""
     cluster = LocalRaft(3)
     cluster.elect(1)
@@ -254,7 +254,7 @@ def test_compaction_waits_for_a_follower_in_the_middle_of_a_snapshot() -> None:
     assert cluster[1].status().first_index == index + 1
 
 
-def test_split_chunks() -> None:
+def test_split_chunks_divides_data_by_size() -> None:
     assert split_chunks(b"") == ()
     assert split_chunks(b"abcde", 2) == (b"ab", b"cd", b"e")
     with pytest.raises(AssertionError):

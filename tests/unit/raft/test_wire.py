@@ -80,7 +80,7 @@ def test_messages_survive_the_wire(message: Message) -> None:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda m: type(m).__name__)
-def test_cut_messages_are_refused(message: Message) -> None:
+def test_truncated_messages_are_rejected(message: Message) -> None:
     data = encode(message)
     for length in range(len(data)):
         with pytest.raises(InvalidArgument):
@@ -114,7 +114,7 @@ def test_cut_messages_are_refused(message: Message) -> None:
         [1, 7, 1, 2, 3, 9, 6, 3, b"", 0, 2, b"", 1, 2],
     ],
 )
-def test_nonsense_is_refused(form: object) -> None:
+def test_malformed_messages_are_rejected(form: object) -> None:
     with pytest.raises(InvalidArgument):
         decode(msgpack.packb(form))
 
@@ -172,7 +172,7 @@ def test_there_is_nothing_to_force_on_an_empty_disk() -> None:
         force_new_cluster(1, HardState(), None, (), epoch=10)
 
 
-def test_the_latest_configuration_on_a_disk() -> None:
+def test_latest_configuration_is_found_in_the_snapshot_and_log() -> None:
     snapshot = Snapshot(3, 1, Configuration((Member(1),), 2, 9))
     assert latest_configuration(snapshot, ()) == snapshot.configuration
     tail = (Entry(3, 1, EntryKind.NORMAL, b""), *ENTRIES)

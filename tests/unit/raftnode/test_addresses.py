@@ -79,7 +79,7 @@ def test_all_members_come_back_at_new_addresses() -> None:
     run(story)
 
 
-def test_the_first_addresses_do_not_undo_a_move() -> None:
+def test_initial_addresses_do_not_override_a_later_move() -> None:
     """Programs go on naming the founders as they were."""
 
     async def story() -> None:
@@ -101,7 +101,7 @@ def test_the_first_addresses_do_not_undo_a_move() -> None:
     run(story)
 
 
-async def test_who_listens_everywhere_tells_where_it_is_reached(monkeypatch) -> None:
+async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypatch) -> None:
     """The founders are told it at their start, a newcomer learns it from who reaches it."""
     told: set[str] = set()
     receive = RaftNode.receive
@@ -130,7 +130,7 @@ async def test_who_listens_everywhere_tells_where_it_is_reached(monkeypatch) -> 
     assert told == set(places)
 
 
-async def test_founders_that_are_listed_everywhere_find_each_other_on_one_host(caplog) -> None:
+async def test_founders_on_wildcard_addresses_find_each_other_on_one_host(caplog) -> None:
     ports = await free_ports(3)
     founders = {id: f"0.0.0.0:{port}" for id, port in enumerate(ports[:2], start=1)}
     wires = [TcpTransport(address) for address in founders.values()]
@@ -154,7 +154,7 @@ async def test_founders_that_are_listed_everywhere_find_each_other_on_one_host(c
             assert three.machine == [b"word", b"word"]
 
 
-def test_an_address_that_means_every_host_is_refused_among_several_hosts() -> None:
+def test_wildcard_address_is_rejected_in_a_multi_host_group() -> None:
     assert is_anywhere("0.0.0.0:7001")
     assert is_anywhere("[::]:7001")
     assert not any(map(is_anywhere, ("10.0.0.1:7001", "[::1]:7001", "host:7001", "a", "")))
@@ -175,7 +175,7 @@ def test_an_address_that_means_every_host_is_refused_among_several_hosts() -> No
     run(story)
 
 
-def test_a_lost_member_keeps_no_commit_from_the_others() -> None:
+def test_unreachable_member_does_not_delay_commits() -> None:
     async def story() -> None:
         group, founders = Group(), {1: "a", 2: "b", 3: "c"}
         async with AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""What members of a group say before anything else, and whom they do not hear."""
+"""The handshake between group members, and which peers are rejected."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def member(id: int, wire: Any, storage: MemoryStorage | None = None) -> RaftNode
 
 
 @in_virtual_time
-async def test_nothing_is_said_before_the_handshake() -> None:
+async def test_no_message_is_sent_before_the_handshake() -> None:
     wire, disk = Wire("a"), MemoryStorage()
     async with run_raft(member(1, wire, disk)) as node:
         await trio.sleep(10.0)  # it has stood for election, in vain
@@ -105,7 +105,7 @@ async def test_nothing_is_said_before_the_handshake() -> None:
 
 
 @in_virtual_time
-async def test_a_stranger_is_asked_and_not_heard() -> None:
+async def test_unknown_peer_is_ignored_until_it_completes_a_handshake() -> None:
     wire = Wire("a")
     async with run_raft(member(1, wire)) as node:
         await trio.sleep(REPEAT_SECONDS)
@@ -126,7 +126,7 @@ async def test_a_stranger_is_asked_and_not_heard() -> None:
 
 
 @in_virtual_time
-async def test_a_peer_of_another_version_is_told_and_named() -> None:
+async def test_version_mismatch_is_reported_on_both_sides() -> None:
     """Both sides can say what is wrong, and do not go on telling each other."""
     wire = Wire("a")
     async with run_raft(member(1, wire)) as node:
@@ -212,7 +212,7 @@ async def test_a_member_with_an_older_copy_of_its_disk_is_named_and_ends() -> No
 
 
 @in_virtual_time
-async def test_who_is_refused_by_its_disk_promises_nothing_more() -> None:
+async def test_member_rejected_for_a_lost_disk_grants_no_more_votes() -> None:
     """Not even what it was about to write."""
     for is_refused in (False, True):
         written: list[Callable[[], object]] = []
@@ -246,7 +246,7 @@ class Aliases(dict[str, Receive]):
 
 
 @in_virtual_time
-async def test_a_member_may_be_written_otherwise_than_it_says_itself() -> None:
+async def test_member_address_may_be_spelled_differently_by_its_peers() -> None:
     """``localhost:7001`` among the founders, ``127.0.0.1:7001`` of a transport."""
     hub, written = Aliases(), {1: "A", 2: "B"}
     wires = [MemoryTransport(hub, "a"), MemoryTransport(hub, "b")]
@@ -259,7 +259,7 @@ async def test_a_member_may_be_written_otherwise_than_it_says_itself() -> None:
             assert await node.propose(b"x", timeout=60.0) == b"x"
 
 
-def test_a_disk_has_a_name_as_long_as_it_lasts(tmp_path: Path) -> None:
+def test_storage_id_is_stable_and_unique(tmp_path: Path) -> None:
     def instance(path: Path) -> bytes:
         directory = FileDirectory.open(path, deliver=lambda job: job())
         try:
@@ -282,14 +282,14 @@ def test_a_disk_has_a_name_as_long_as_it_lasts(tmp_path: Path) -> None:
         (FRAME_VERSION, True, 1),
     ],
 )
-def test_what_is_no_handshake(handshake: tuple[Any, ...]) -> None:
+def test_malformed_handshake_is_rejected(handshake: tuple[Any, ...]) -> None:
     handshakes = Handshakes(1, b"disk")
     with pytest.raises((InvalidArgument, ValueError)):
         handshakes.take("b", handshake)
     assert handshakes.met == {}
 
 
-def test_strangers_do_not_fill_the_memory() -> None:
+def test_state_kept_for_unknown_peers_is_bounded() -> None:
     handshakes = Handshakes(1, b"disk")
     for number in range(PEERS_MAX + 9):
         handshakes.take(f"p{number}", (FRAME_VERSION, True, number, b"%d" % number))

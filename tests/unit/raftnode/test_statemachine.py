@@ -1,4 +1,4 @@
-"""State machines that do not keep what they promise."""
+"""State machines that violate their contract."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def fill(node: RaftNode, count: int = 30) -> None:
         (Slices(), r"Slices.snapshot_slices\(\) gave int, not bytes"),
     ],
 )
-def test_a_snapshot_that_cannot_be_taken_is_named(machine: Words, said: str) -> None:
+def test_snapshot_failure_is_reported_and_loses_no_command(machine: Words, said: str) -> None:
     """And no command that was confirmed is lost."""
     disk = MemoryStorage()
     with pytest.raises(ExceptionGroup, match=said):
@@ -105,7 +105,7 @@ def test_a_snapshot_that_cannot_be_taken_is_named(machine: Words, said: str) -> 
     assert node.machine[: len(machine)] == machine
 
 
-def test_who_waits_elsewhere_is_told_the_cause() -> None:
+def test_waiting_callers_get_the_cause_of_a_state_machine_failure() -> None:
     async def story() -> None:
         node = member(Raises(), MemoryStorage())
         with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="cannot copy")):
@@ -117,14 +117,14 @@ def test_who_waits_elsewhere_is_told_the_cause() -> None:
     run(story)
 
 
-def test_a_snapshot_that_cannot_be_restored_is_named() -> None:
+def test_restore_failure_names_the_method() -> None:
     disk = MemoryStorage()
     run(fill, member(Words(), disk))
     with pytest.raises(KeyError, match=r"Unreadable.restore\(\) raised KeyError: 'words'"):
         member(Unreadable(), disk)
 
 
-def test_what_apply_raises_is_the_callers() -> None:
+def test_exception_from_apply_is_raised_to_the_proposer() -> None:
     async def story() -> None:
         async with run_raft(member(Words(), MemoryStorage())) as node:
             with pytest.raises(ValueError, match="no word"):
@@ -135,6 +135,6 @@ def test_what_apply_raises_is_the_callers() -> None:
     run(story)
 
 
-def test_a_method_that_is_to_be_awaited_is_refused() -> None:
+def test_async_state_machine_method_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match=r"Lazy.apply\(\) is async"):
         member(Lazy(), MemoryStorage())

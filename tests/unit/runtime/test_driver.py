@@ -1,4 +1,4 @@
-"""The driver: what order inputs are taken in, and what becomes of time."""
+"""The driver: the order in which it processes inputs, and its timers."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Ride:
             self.driver.post("more")
 
 
-async def test_inputs_are_taken_in_order_also_those_that_effects_bring() -> None:
+async def test_inputs_are_processed_in_order_including_those_from_effects() -> None:
     ride = Ride()
     for input in ("again", "x", "stop", "never"):
         ride.driver.post(input)
@@ -77,7 +77,7 @@ async def test_inputs_may_come_from_any_thread() -> None:
     assert ride.machine.taken == [WAKE, "stop"]
 
 
-async def test_others_get_their_turn_between_many_inputs() -> None:
+async def test_driver_yields_to_other_tasks_between_many_inputs() -> None:
     ride, seen = Ride(), []
 
     async def look() -> None:
@@ -94,7 +94,7 @@ async def test_others_get_their_turn_between_many_inputs() -> None:
     assert any(1 < count <= 2 * INPUTS_PER_BATCH + 1 for count in seen)
 
 
-def test_time_wakes_it() -> None:
+def test_driver_wakes_at_the_machines_deadline() -> None:
     trio.run(ride_for_eight_seconds, clock=MockClock(autojump_threshold=0))
 
 
@@ -115,7 +115,7 @@ async def ride_for_eight_seconds() -> None:
     assert taken[-1] == "stop"
 
 
-async def test_who_finds_it_asleep_does_its_work_on_the_spot() -> None:
+async def test_input_to_an_idle_driver_is_processed_inline() -> None:
     ride = Ride()
     taken = ride.machine.taken
     async with trio.open_nursery() as nursery:
@@ -135,7 +135,7 @@ async def test_who_finds_it_asleep_does_its_work_on_the_spot() -> None:
     assert taken[-1] == "stop"
 
 
-def test_what_is_done_on_the_spot_may_shorten_its_sleep() -> None:
+def test_inline_input_can_bring_the_wake_time_forward() -> None:
     async def main() -> None:
         ride = Ride()
         async with trio.open_nursery() as nursery:
@@ -153,7 +153,7 @@ def test_what_is_done_on_the_spot_may_shorten_its_sleep() -> None:
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-async def test_what_the_machine_raises_is_the_drivers_own_affair() -> None:
+async def test_machine_exception_is_raised_in_the_driver() -> None:
     ride = Ride()
 
     def fail(now: float, input: Any) -> list[Any]:
@@ -189,9 +189,7 @@ def request() -> Call:
         ([request()] * (CALLS_TOGETHER + 1), [CALLS_TOGETHER, 0]),
     ],
 )
-def test_requests_that_wait_side_by_side_are_one_input(
-    waiting: list[Any], sizes: list[int]
-) -> None:
+def test_queued_requests_are_batched_into_one_input(waiting: list[Any], sizes: list[int]) -> None:
     inbox, found = deque(waiting), []
     while inbox:
         found.append(gathered(inbox))

@@ -1,4 +1,4 @@
-"""A node that gives lines to a reader elsewhere, and the reader goes away."""
+"""Streaming log lines to a remote reader that disconnects or fails."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Node:
 
 
 @pytest.mark.parametrize("answered", [1, 2])
-def test_a_reader_that_has_enough_ends_its_stream_and_nothing_else(answered: int) -> None:
+def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None:
     """Between two questions, and while the node waits for lines."""
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""What a node tells its host."""
+"""Events that a node reports to its observers."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ NODE = Node(
         ("node.ip==10.99.0.0/255.255.255.0", False),
     ],
 )
-def test_what_holds(text: str, holds: bool) -> None:
+def test_constraints_match_the_expected_nodes(text: str, holds: bool) -> None:
     assert Constraint.parse(text).matches(NODE) is holds
 
 
@@ -83,7 +83,7 @@ def test_what_holds(text: str, holds: bool) -> None:
         ("node.ip!=10.0.0.0/8", True),
     ],
 )
-def test_a_node_that_has_not_said_anything(text: str, holds: bool) -> None:
+def test_constraints_handle_a_node_without_a_description(text: str, holds: bool) -> None:
     assert Constraint.parse(text).matches(Node(id="n")) is holds
 
 
@@ -103,7 +103,7 @@ def test_a_node_that_has_not_said_anything(text: str, holds: bool) -> None:
         ("node.id==a\u00a0b", "value 'a\u00a0b' is invalid", 10),
     ],
 )
-def test_what_is_refused_and_where(text: str, message: str, at: int) -> None:
+def test_invalid_constraint_is_rejected_with_its_position(text: str, message: str, at: int) -> None:
     with pytest.raises(InvalidArgument) as caught:
         Constraint.parse(text)
     assert str(caught.value) == message
@@ -115,7 +115,7 @@ def test_a_trailing_newline_is_trimmed_not_matched() -> None:
     assert Constraint.parse("node.id==abc123\n").matches(NODE)
 
 
-def test_shows_itself() -> None:
+def test_str_gives_the_normalized_constraint() -> None:
     assert str(Constraint.parse(" node.id !=  x ")) == "node.id!=x"
 
 
@@ -174,7 +174,7 @@ FLEET = Node(
         ("services==cache", True),  # as far as the node itself can tell
     ],
 )
-def test_the_forms_that_are_not_swarms(text: str, holds: bool) -> None:
+def test_extended_operators_match_and_round_trip(text: str, holds: bool) -> None:
     constraint = Constraint.parse(text)
     assert constraint.matches(FLEET) is holds
     assert Constraint.parse(str(constraint)) == constraint
@@ -209,7 +209,7 @@ def test_advice_names_the_nearest_right_form(text: str, at: int, advice: str) ->
     assert caught.value.hint.splitlines()[-1].startswith(advice)
 
 
-def test_docker_clients_see_place_and_advice_where_swarm_has_no_words() -> None:
+def test_extended_syntax_errors_include_position_and_advice_in_the_message() -> None:
     with pytest.raises(InvalidArgument) as caught:
         Constraint.parse("node.labels.x in [a]")
     assert str(caught.value) == (

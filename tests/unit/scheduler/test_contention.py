@@ -43,7 +43,7 @@ def test_after_a_loss_the_older_slot_is_served_first_whatever_its_name(names):
     assert [one.service for one in made.pending] == [names[1]]
 
 
-def test_a_later_task_does_not_ride_along_with_an_older_one_of_its_service():
+def test_later_task_does_not_inherit_the_queue_position_of_an_older_sibling():
     full = fleet([node("a", cpus=2)], [cpus("old", 2), cpus("batch", 1), cpus("web", 1)]).settled()
     assert full.scale("batch", 2).remove("old").missing == {"batch": 1}
 
@@ -81,7 +81,7 @@ def test_a_task_that_cannot_expect_room_holds_up_nobody(ahead):
     assert_placed(fleet([node("a", cpus=4)], [*ahead, cpus("later", 1)]), "later")
 
 
-def test_services_that_come_and_go_overtake_a_gang_only_while_an_older_one_is_in_its_way():
+def test_gang_is_overtaken_only_while_an_older_service_blocks_it():
     services = [cpus("first", 1), cpus("gang", 1, 4, gang=True), cpus("second", 1)]
     waiting = (
         fleet([node("a", cpus=4)], services).settled().remove("first").deploy(cpus("third", 1))

@@ -12,7 +12,7 @@ from pyswarm.testing import placement
 PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
 
 
-def test_the_failure_that_is_shown() -> None:
+def test_documented_failure_message_matches_the_real_one() -> None:
     section = PAGE.read_text().partition("### Reading a failure")[2]
     shown = re.findall(r"```text\n(.*?)```", section, re.DOTALL)[0]
     racks = [

@@ -1,4 +1,4 @@
-"""What nodes lack is said once for all that lack the same."""
+"""Nodes that are rejected for the same reason are grouped in an explanation."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ CASES: list[dict[str, Any]] = json.loads(GOLDEN.read_text())
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case["name"] for case in CASES])
-def test_a_recorded_placement(case: dict[str, Any]) -> None:
+def test_placement_matches_the_recording(case: dict[str, Any]) -> None:
     answer = plan_to_dict(parse_plan(case["input"], case["name"]).run())
     recorded = case["recorded"]
     assert sorted(answer["counts"]["sut"].values()) == sorted(recorded["counts"].values())
@@ -24,7 +24,7 @@ def test_a_recorded_placement(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case["name"] for case in CASES])
-def test_the_same_nodes_where_no_tie_is_possible(case: dict[str, Any]) -> None:
+def test_nodes_empty_in_the_recording_stay_empty(case: dict[str, Any]) -> None:
     """Nodes that the recording left empty for a reason are empty here too."""
     answer = plan_to_dict(parse_plan(case["input"], case["name"]).run())
     counts, recorded = answer["counts"]["sut"], case["recorded"]["counts"]

@@ -1,4 +1,4 @@
-"""Plans as people use them: explained, shown, with strategies and filters of their own."""
+"""Plans: explanations, rendering, and custom strategies and filters."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ def test_says_what_each_node_is_missing() -> None:
     assert "needs 2.0 CPUs, node-3 has 0.5 free of 4.0" in answer.explain("web")
 
 
-def test_rejections_tell_what_else_would_fail() -> None:
+def test_rejections_list_the_other_failing_filters() -> None:
     answer = made({"name": "web", "reserve_cpu": 9, "constraints": ["node.labels.x==y"]})
     rejections = answer.pending[0].rejections
     assert list(rejections) == ["ready", "resources"]
     assert rejections["ready"][0].also == ("resources", "constraints")
 
 
-def test_shows_itself_as_a_table() -> None:
+def test_plan_is_printed_as_a_table() -> None:
     answer = made({"name": "web", "replicas": 3}, {"name": "db", "reserve_cpu": 8})
     assert str(answer) == (
         "SERVICE  NODE       TASKS\n"
@@ -70,14 +70,14 @@ def test_a_long_table_is_cut() -> None:
     assert len(text.splitlines()) == 102
 
 
-def test_a_global_task_whose_node_is_full_says_so_without_the_wrapper() -> None:
+def test_pending_global_task_has_a_plain_reason() -> None:
     answer = made({"name": "agent", "mode": "global", "reserve_cpu": 5})
     assert [p.reason for p in answer.pending] == ["insufficient resources on 1 node"] * 2
     assert list(answer.pending[0].rejections) == ["resources"]
     assert [r.node for r in answer.pending[0].rejections["resources"]] == ["node-2"]
 
 
-def test_why_a_placed_task_is_where_it_is() -> None:
+def test_explanation_of_a_placed_task_ranks_the_nodes() -> None:
     document = {"nodes": NODES, "services": [{"name": "web", "replicas": 3}]}
     data = parse_plan(document)
     scheduler = Scheduler()
@@ -147,13 +147,13 @@ class EvenNames:
         return f"{node.name} is odd"
 
 
-def test_a_strategy_of_ones_own() -> None:
+def test_custom_strategy_decides_the_placement() -> None:
     data = parse_plan({"nodes": NODES, "services": [{"name": "web", "replicas": 2}]})
     answer = plan(data.nodes, data.services, strategy=Last())
     assert answer.counts("web") == {"node-1": 0, "node-2": 0, "node-3": 2}
 
 
-def test_a_filter_of_ones_own() -> None:
+def test_custom_filter_rejects_nodes_with_its_reason() -> None:
     data = parse_plan({"nodes": NODES, "services": [{"name": "web", "replicas": 2}]})
     answer = plan(data.nodes, data.services, filters=[EvenNames()])
     assert answer.counts("web") == {"node-1": 0, "node-2": 2, "node-3": 0}
@@ -173,7 +173,7 @@ def test_preferences_come_before_a_strategy() -> None:
     assert parse_plan(document).run().counts("web") == {"n0": 3, "n1": 0, "n2": 3, "n3": 0}
 
 
-def test_what_is_refused() -> None:
+def test_duplicate_and_unknown_names_are_rejected() -> None:
     data = parse_plan({"nodes": NODES, "services": [{"name": "web"}]})
     with pytest.raises(InvalidArgument, match="node node-1 is defined twice"):
         plan([*data.nodes, data.nodes[0]], [])
@@ -183,7 +183,7 @@ def test_what_is_refused() -> None:
         data.run().counts("nope")
 
 
-def test_importing_it_loads_nothing_heavy() -> None:
+def test_importing_the_scheduler_loads_no_heavy_modules() -> None:
     code = (
         "import sys, pyswarm.scheduler; "
         "print([m for m in ('trio', 'cryptography', 'jinja2', 'cattrs', 'yaml') "
@@ -193,7 +193,7 @@ def test_importing_it_loads_nothing_heavy() -> None:
     assert done.stdout.strip() == "[]"
 
 
-def test_who_asks_for_less_than_nothing_gives_nothing() -> None:
+def test_negative_reservation_adds_no_capacity() -> None:
     """Docker takes such a service; its tasks must not add to what a node has."""
     services = [
         service_spec("giver", image="x", replicas=3, generic={"gpu": -5}),

@@ -13,7 +13,7 @@ from pyswarm.model.states import Availability, NodeState, PublishMode, Role
 from pyswarm.scheduler import parse_plan, plan_to_dict
 
 
-def test_everything_a_node_can_say() -> None:
+def test_all_node_keys_are_parsed() -> None:
     data = {
         "name": "a",
         "id": "id-a",
@@ -64,13 +64,13 @@ def test_everything_a_node_can_say() -> None:
         ("16384000 kB", 16384000 << 10),
     ],
 )
-def test_sizes(memory: Any, size: int) -> None:
+def test_memory_sizes_are_parsed(memory: Any, size: int) -> None:
     (node,) = parse_plan({"nodes": [{"name": "a", "memory": memory}]}).nodes
     assert node.description is not None
     assert node.description.resources.memory_bytes == size
 
 
-def test_ports() -> None:
+def test_port_forms_are_parsed() -> None:
     ports = ["8500:80/tcp@host", "80/udp@host", "443", "8080:80"]
     (service,) = parse_plan({"services": [{"name": "a", "ports": ports}]}).services
     assert service.endpoint is not None
@@ -199,7 +199,7 @@ NODES = [{"name": "a", "cpus": 4, "generic": {"gpu": 1}}]
         ({"strategy": "chaos"}, "f: strategy: 'chaos' is not one of spread, binpack"),
     ],
 )
-def test_what_is_refused(document: Any, message: str) -> None:
+def test_invalid_plan_files_are_rejected_with_their_location(document: Any, message: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         parse_plan(document, "f")
     assert str(caught.value).startswith(message)
@@ -215,7 +215,7 @@ def planned(text: str) -> str:
     ("label", "constraint"),
     [("01", "01"), ("1.10", "1.10"), ("0x1F", "0x1F"), ("2026-01-01", "2026-01-01"), ("on", "on")],
 )
-def test_a_label_is_the_text_that_stands_there(label: str, constraint: str) -> None:
+def test_label_values_keep_their_source_text(label: str, constraint: str) -> None:
     text = f"""
 nodes:
   - {{name: a}}
@@ -271,7 +271,7 @@ existing:
     assert repr(made) == "<Plan: 4 assigned, 0 pending, 4 lost>"
 
 
-def test_existing_tasks_count_and_replicas_is_the_whole() -> None:
+def test_existing_tasks_count_towards_the_replicas() -> None:
     """The guide: a node that joins gets nothing until something is to be placed."""
     nodes = [{"name": name} for name in "abcd"]
     existing = [{"service": "web", "node": name, "count": 3} for name in "abc"]
@@ -329,7 +329,9 @@ def test_a_named_generic_resource_is_given_out_by_name() -> None:
         ({"state": "disconnected"}, {}, "1 node not available for new tasks"),
     ],
 )
-def test_filters(node: dict[str, Any], service: dict[str, Any], reason: str) -> None:
+def test_built_in_filters_report_their_reasons(
+    node: dict[str, Any], service: dict[str, Any], reason: str
+) -> None:
     document = {"nodes": [{"name": "a", **node}], "services": [{"name": "s", **service}]}
     made = parse_plan(document).run()
     assert [p.reason for p in made.pending] == ([f"no suitable node ({reason})"] if reason else [])

@@ -38,7 +38,7 @@ def test_each_scheduler_is_a_new_one() -> None:
         ({"filters": [Newest()]}, "it lacks check, explain, missing"),
     ],
 )
-def test_what_cannot_place_is_refused_before_anything_runs(
+def test_invalid_scheduler_settings_are_rejected_up_front(
     options: dict[str, Any], sentence: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=sentence):

@@ -45,7 +45,7 @@ def test_a_new_node_gets_its_share_with_as_few_moves_as_possible() -> None:
     assert found[0].reason == "c has 0 other tasks of the service, b has 2"
 
 
-def test_nothing_moves_between_equals() -> None:
+def test_balanced_service_needs_no_moves() -> None:
     on = {"one": ["c"], "two": ["a"], "three": ["b"]}
     assert moves(named("a", "b", "c"), named(*on), on) == ()
 
@@ -80,7 +80,7 @@ def test_no_move_counts_on_room_that_another_must_free_first() -> None:
     assert moves(nodes, services, {"x": ["a"], "y": ["b", "b"]}) == ()
 
 
-def test_a_plan_knows_it() -> None:
+def test_plan_exposes_the_rebalance_moves() -> None:
     data = parse_plan(
         {
             "nodes": named("a", "b"),
@@ -95,7 +95,7 @@ def test_a_plan_knows_it() -> None:
     assert made.rebalance() == (move,)  # the plan stays as it is
 
 
-def test_by_another_strategy() -> None:
+def test_rebalance_follows_the_chosen_strategy() -> None:
     nodes = named("a", "b", cpus=4)
     services = named("web", reserve_cpu=1)
     (move,) = moves(nodes, services, {"web": ["a", "a", "b"]}, Scheduler(strategy=BinPack()))

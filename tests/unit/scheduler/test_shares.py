@@ -45,7 +45,7 @@ def reserved(spec):
 
 
 @pytest.mark.parametrize("offer", [8, list("01234567")])
-def test_shares_fill_one_unit_and_whole_units_are_others(offer):
+def test_shares_fill_one_unit_and_whole_reservations_use_the_others(offer):
     made = plan([node("n", generic={"gpu": offer})], [gpus("infer", 0.25, 3), gpus("train", 4)])
     assert units(made) == [("0",), ("0",), ("0",), ("1", "2", "3", "4")]
 

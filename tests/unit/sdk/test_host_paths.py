@@ -44,12 +44,14 @@ async def check(cluster: Cluster, here: Path) -> None:
             await web.update(mounts=wrong)  # type: ignore[arg-type]
 
 
-async def test_in_a_program(here: Path) -> None:
+async def test_relative_bind_sources_are_resolved_in_process(here: Path) -> None:
     async with Cluster.init(executor=executor()) as cluster:
         await check(cluster, here)
 
 
-async def test_of_a_daemon(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_relative_bind_sources_are_resolved_by_the_daemon_client(
+    here: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its client does it: the daemon may run in another directory."""
     monkeypatch.setattr(services, "with_host_paths", lambda given: given)
     config = HostConfig(state_dir=here, executor=executor, name="one")

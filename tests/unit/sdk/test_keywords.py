@@ -16,12 +16,12 @@ from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.testing import placement
 
 
-async def test_in_the_nodes_process() -> None:
+async def test_misspelt_keyword_gets_a_suggestion_in_process() -> None:
     async with LocalSwarm(managers=1, workers=0) as swarm:
         await check_first_mistakes(swarm["node-1"])
 
 
-def test_in_blocking_code() -> None:
+def test_misspelt_keyword_gets_a_suggestion_in_blocking_code() -> None:
     with blocking.Cluster.init() as cluster:
         web = cluster.services.create(name="web", replicas=0)
         for method, wrong, right, call in MISTAKES:

@@ -1,4 +1,4 @@
-"""Logs of a service as a reader gets them: what is missing is told at the end."""
+"""Reading service logs: missing parts are reported at the end."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def read(
     return sorted(lines), None
 
 
-async def test_lines_of_nodes_that_are_away_are_missed_at_the_end() -> None:
+async def test_logs_of_unavailable_nodes_are_reported_missing_at_the_end() -> None:
     desk = Desk({"mute": NOBODY})
     where = {"a": "up", "b": "down", "c": "mute", "d": "gone", "e": "down"}
     lines, error = await read(desk, [task(id, node) for id, node in where.items()])
@@ -99,7 +99,7 @@ async def test_lines_of_nodes_that_are_away_are_missed_at_the_end() -> None:
     assert sorted(desk.asked) == ["a", "c"], "nobody asks a node that is down"
 
 
-async def test_what_is_missing_of_one_task() -> None:
+async def test_missing_logs_of_a_single_task_are_explained() -> None:
     lines, error = await read(Desk({}), [task("a", "down")], "a")
     assert (lines, str(error)) == ([], INCOMPLETE + "node down is not available")
     lines, error = await read(Desk({}), [task("a", "", TaskState.PENDING)], "a")
@@ -108,7 +108,7 @@ async def test_what_is_missing_of_one_task() -> None:
     assert (lines, error) == ([], None), "a service's has written nothing yet"
 
 
-async def test_a_log_driver_that_keeps_nothing() -> None:
+async def test_unreadable_log_driver_is_reported() -> None:
     text = "configured logging driver does not support reading"
     lines, error = await read(Desk({}), [task("a", "up"), task("b", "up", driver="none")])
     assert (lines, str(error)) == (["a"], f"{INCOMPLETE}task b: {text}")
@@ -117,14 +117,14 @@ async def test_a_log_driver_that_keeps_nothing() -> None:
     assert (lines, error.message) == ([], text)
 
 
-async def test_who_follows_a_service_gets_what_there_is() -> None:
+async def test_following_a_service_returns_the_available_lines() -> None:
     tasks = [task("a", "up"), task("b", "down"), task("c", "up", driver="none")]
     assert await read(Desk({}), tasks, follow=True) == (["a"], None)
     _, error = await read(Desk({}), [task("b", "down")], "b", follow=True)
     assert isinstance(error, Unavailable), "of one task that is all"
 
 
-async def test_a_client_of_the_engine_api_is_told_in_the_stream(tmp_path: Path) -> None:
+async def test_engine_api_reports_missing_logs_in_the_stream(tmp_path: Path) -> None:
     async with hosted(tmp_path) as host:
         await host.init(INIT)
         engine = Engine(host)

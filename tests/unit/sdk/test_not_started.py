@@ -18,7 +18,7 @@ USAGE = r"`async with … as cluster:` or `cluster = await ….start\(\)`"
         (lambda one: one.__enter__(), TypeError, "pyswarm.blocking for a plain `with`"),
     ],
 )
-def test_a_cluster_that_was_not_started(misuse, error, words) -> None:
+def test_unstarted_cluster_raises_a_helpful_error(misuse, error, words) -> None:
     with pytest.raises(error, match=words):
         misuse(Cluster.init())
 
@@ -26,22 +26,22 @@ def test_a_cluster_that_was_not_started(misuse, error, words) -> None:
 @pytest.mark.parametrize(
     "misuse", [lambda one: one.services, lambda one: one.node_id, lambda one: one.status()]
 )
-def test_a_blocking_cluster_that_was_not_started(misuse) -> None:
+def test_unstarted_blocking_cluster_raises_not_started(misuse) -> None:
     with pytest.raises(NotStarted, match=r"not started.*`with … as cluster:`"):
         misuse(blocking.Cluster.init())
 
 
-async def test_a_local_swarm_that_was_not_started() -> None:
+async def test_unstarted_local_swarm_raises_not_started() -> None:
     with pytest.raises(NotStarted, match="LocalSwarm was not started"):
         await LocalSwarm().leader()
 
 
-def test_the_repr_says_so_too() -> None:
+def test_repr_shows_that_the_object_is_not_started() -> None:
     assert repr(Daemon.connect("x")).startswith("<Daemon, not started: use `async with")
     assert repr(blocking.Cluster.init()).startswith("<Cluster, not started")
 
 
-async def test_it_is_started_once() -> None:
+async def test_cluster_can_be_started_only_once() -> None:
     startable = Cluster.init(executor=CallableExecutor({}))
     async with startable as cluster:
         assert cluster.is_leader
@@ -53,7 +53,7 @@ async def test_it_is_started_once() -> None:
         await startable.start()
 
 
-async def test_other_mix_ups() -> None:
+async def test_other_api_misuse_gets_a_helpful_message() -> None:
     async with Cluster.init(executor=CallableExecutor({})) as cluster:
         assert repr(cluster.events()) == "<Stream new: read it with `async for`>"
         with pytest.raises(InvalidArgument, match="hypothetical change: 'drain'") as caught:

@@ -16,7 +16,7 @@ from pyswarm.model import (
 from pyswarm.sdk.rotation import with_new
 
 
-def test_a_windows_account_moves_with_its_config() -> None:
+def test_credential_spec_follows_its_rotated_config() -> None:
     container = ContainerSpec(
         image="web",
         configs=(ConfigReference("1", "account", runtime=True), ConfigReference("2", "nginx")),

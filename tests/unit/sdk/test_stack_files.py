@@ -16,7 +16,7 @@ secrets: {key: {file: /dev/zero}}
 """
 
 
-async def test_no_more_of_a_file_is_read_than_shows_that_it_is_too_large(tmp_path: Path) -> None:
+async def test_oversized_file_is_read_only_up_to_the_limit(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     file.write_text(ENDLESS, encoding="utf-8")
     with pytest.raises(InvalidArgument, match="key"):
@@ -50,7 +50,7 @@ SAID = """
 """.strip().splitlines()
 
 
-async def test_what_a_swarm_would_refuse_is_told_with_the_other_mistakes(tmp_path: Path) -> None:
+async def test_spec_validation_errors_are_reported_with_the_file_errors(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     file.write_text(REFUSED, encoding="utf-8")
     with pytest.raises(InvalidArgument) as refused:
@@ -59,7 +59,7 @@ async def test_what_a_swarm_would_refuse_is_told_with_the_other_mistakes(tmp_pat
     assert [line[: len(one)] for line, one in zip(said, SAID, strict=True)] == SAID
 
 
-async def test_a_stack_that_was_read_as_the_cli_reads_it_is_looked_at_again() -> None:
+async def test_stack_loaded_with_cli_rules_is_validated_before_deployment() -> None:
     text = REFUSED.replace("imge", "image").encode()
     stack = load_stack("shop", ["a.yml"], env={}, read=lambda _: text)
     with pytest.raises(InvalidArgument) as refused:

@@ -1,4 +1,4 @@
-"""What a service may say of secrets and configs, and the files that follow (spec: 2, 3)."""
+"""A service's references to secrets and configs, and the resulting files (spec: 2, 3)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def spec(*references, **container) -> TaskSpec:
 S, C = SecretReference, ConfigReference
 
 
-def test_good_references() -> None:
+def test_valid_references_are_accepted() -> None:
     check_references(spec(S("s1", "one"), S("s2", "two", "/etc/x"), C("c1", "one")), lookup)
     check_references(spec(S("s1", "one", "a"), S("s1", "one", "b")), lookup)
     check_references(TaskSpec(attachment=AttachmentSpec("x")), lookup)
@@ -75,7 +75,7 @@ def test_good_references() -> None:
         ([C("c3", "a"), C("c4", "b")], "configs not found: a, b"),
     ],
 )
-def test_refusals(references, sentence) -> None:
+def test_invalid_references_get_dockers_messages(references, sentence) -> None:
     with pytest.raises(InvalidArgument) as caught:
         check_references(spec(*references), lookup)
     assert str(caught.value) == sentence
@@ -106,17 +106,17 @@ def test_credential_spec_needs_a_runtime_reference() -> None:
         ("../../../../etc/x", "/etc/x", "/etc/x"),
     ],
 )
-def test_paths(target: str, secret: str, config: str) -> None:
+def test_targets_resolve_to_secret_and_config_paths(target: str, secret: str, config: str) -> None:
     assert (secret_path(target), config_path(target)) == (secret, config)
 
 
 @pytest.mark.parametrize("target", ["", "/", "a/", "..", "a\0b"])
-def test_no_file(target: str) -> None:
+def test_target_without_a_file_name_is_rejected(target: str) -> None:
     with pytest.raises(InvalidArgument):
         secret_path(target)
 
 
-def test_files_of_a_task() -> None:
+def test_task_files_have_the_referenced_paths_data_and_modes() -> None:
     asked = []
 
     def read(kind, id):
@@ -135,7 +135,7 @@ def test_files_of_a_task() -> None:
     assert "secret s1" not in repr(files[0])
 
 
-def test_what_the_reader_refuses_passes_through() -> None:
+def test_payload_reader_errors_propagate() -> None:
     def read(kind, id):
         raise PermissionDenied(f"task not authorized to access secret {id}")
 

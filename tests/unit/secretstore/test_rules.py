@@ -16,12 +16,12 @@ from pyswarm.secretstore import (
 
 
 @pytest.mark.parametrize("name", ["a", "A1", "a-b_c.d", "0", "a" * 64, "a..b", "a--1"])
-def test_good_names(name: str) -> None:
+def test_valid_names_are_accepted(name: str) -> None:
     check_name(name)
 
 
 @pytest.mark.parametrize("name", ["-a", "a-", ".a", "a.", "_", "a b", "a/b", "a" * 65, "ä", "a\n"])
-def test_bad_names(name: str) -> None:
+def test_invalid_names_are_rejected(name: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         check_name(name)
     assert str(caught.value) == (
@@ -30,13 +30,13 @@ def test_bad_names(name: str) -> None:
     )
 
 
-def test_no_name() -> None:
+def test_empty_name_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match=r"^name must be provided$"):
         check_name("")
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_sizes(kind) -> None:
+def test_payload_size_is_limited(kind) -> None:
     check_payload_size(kind, 1)
     check_payload_size(kind, 511_999)
     for length in (0, 512_000):
@@ -47,7 +47,7 @@ def test_sizes(kind) -> None:
         )
 
 
-def test_sentences() -> None:
+def test_errors_use_dockers_messages() -> None:
     one = in_use_error("secret", "s", ["a"])
     two = in_use_error("config", "c", ["a", "b"])
     assert str(one) == "secret 's' is in use by the following service: a"

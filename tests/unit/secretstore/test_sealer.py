@@ -18,7 +18,7 @@ def entropy(seed: int = 1):
     return Rng(seed).bytes
 
 
-def test_what_is_sealed_opens() -> None:
+def test_sealed_payload_round_trips() -> None:
     sealer = Sealer(entropy=entropy())
     for data in (b"x", b"\0\xff binary \r\n", b"a" * 511_999):
         sealed = sealer.seal(data)
@@ -52,7 +52,7 @@ def changes(sealed: Sealed) -> list[Sealed]:
     ]
 
 
-def test_anything_changed_is_refused_without_showing_anything() -> None:
+def test_tampered_payload_is_rejected_without_leaking_data() -> None:
     sealer = Sealer(entropy=entropy())
     for damaged in changes(sealer.seal(b"hunter2")):
         with pytest.raises(PayloadDamaged) as caught:
@@ -60,7 +60,7 @@ def test_anything_changed_is_refused_without_showing_anything() -> None:
         assert "hunter2" not in repr(caught.value) + str(caught.value.details)
 
 
-def test_key_of_another_swarm_with_the_same_id() -> None:
+def test_another_swarms_key_with_the_same_id_cannot_open_a_payload() -> None:
     sealed = Sealer(entropy=entropy(1)).seal(b"x")
     with pytest.raises(PayloadDamaged):
         Sealer(entropy=entropy(2)).open(sealed)

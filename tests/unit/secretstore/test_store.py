@@ -19,7 +19,7 @@ def store() -> SecretStore:
     return SecretStore(entropy=Rng(7).bytes)
 
 
-def test_create_get_list(store: SecretStore) -> None:
+def test_secrets_are_created_found_and_listed(store: SecretStore) -> None:
     one = store.create("one", b"1", labels={"a": "b"}, now=5.0)
     two = store.create("two", b"2")
     assert store.get("one") is store.get(one.id) is store.get("ONE") is one
@@ -33,7 +33,7 @@ def test_create_get_list(store: SecretStore) -> None:
         store.get("three")
 
 
-def test_only_who_was_granted_may_open(store: SecretStore) -> None:
+def test_only_grantees_may_open_a_secret(store: SecretStore) -> None:
     secret = store.create("password", b"hunter2")
     store.grant("password", "web")
     assert store.open("password", "web") == b"hunter2"

@@ -11,7 +11,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.secretstore import InvalidUnlockKey, UnlockKey
 
 
-def test_form_and_back() -> None:
+def test_unlock_key_round_trips_through_its_text_form() -> None:
     key = UnlockKey.generate(Rng(1).bytes)
     assert re.fullmatch(r"SWMKEY-1-[A-Za-z0-9+/]{43}", key.text)
     assert UnlockKey.parse(key.text) == key
@@ -33,7 +33,7 @@ def test_form_and_back() -> None:
         "swmkey-1-" + "A" * 43,
     ],
 )
-def test_anything_else_is_refused(text: str) -> None:
+def test_malformed_unlock_key_is_rejected(text: str) -> None:
     with pytest.raises(InvalidUnlockKey) as refused:
         UnlockKey.parse(text)
     assert str(refused.value) == "invalid key string"

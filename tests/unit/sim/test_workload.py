@@ -1,4 +1,4 @@
-"""What the random requests spare, so that a history goes on."""
+"""Random requests leave enough voters for the simulation to continue."""
 
 from __future__ import annotations
 
@@ -53,7 +53,9 @@ PROMOTED = ("d", Role.MANAGER)
     ],
     ids=["three vote", "one does not yet", "one has left", "one has no seat yet"],
 )
-def test_two_go_on_with_their_votes(third: Member | None, left: str, demoted: str) -> None:
+def test_random_requests_keep_at_least_two_voters(
+    third: Member | None, left: str, demoted: str
+) -> None:
     members = (seat(1, "a"), seat(2, "b"), *([third] if third is not None else []))
     wanted = {(id, Role.WORKER) for id in demoted}
     assert asked(*members, left=left) == {*wanted, PROMOTED}

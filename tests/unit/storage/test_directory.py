@@ -39,7 +39,7 @@ async def put(log: LogStorage, *batches: Batch) -> None:
     assert not errors
 
 
-async def test_a_life_and_the_next(tmp_path) -> None:
+async def test_directory_is_private_and_its_log_survives_reopening(tmp_path) -> None:
     path = tmp_path / "deep" / "node"
     directory = FileDirectory.open(path)
     assert not directory.has_log()
@@ -57,7 +57,7 @@ async def test_a_life_and_the_next(tmp_path) -> None:
     await again.aclose()
 
 
-async def test_one_at_a_time(tmp_path) -> None:
+async def test_directory_can_be_opened_by_only_one_process(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
     with pytest.raises(DirectoryInUse, match="in use by another process"):
         FileDirectory.open(tmp_path)
@@ -74,7 +74,7 @@ async def test_one_at_a_time(tmp_path) -> None:
     assert free.stdout == b""
 
 
-async def test_autolock_on_and_off(tmp_path) -> None:
+async def test_autolock_can_be_enabled_and_disabled(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
     directory.state.save("node", b"me")
     log = directory.log(IDENTITY)
@@ -106,7 +106,7 @@ async def test_autolock_on_and_off(tmp_path) -> None:
     await FileDirectory.open(tmp_path).aclose()
 
 
-async def test_locked_from_the_start(tmp_path) -> None:
+async def test_directory_created_with_a_key_is_locked(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path, unlock_key=KEK)
     directory.state.save("node", b"me")
     await directory.aclose()
@@ -114,7 +114,7 @@ async def test_locked_from_the_start(tmp_path) -> None:
         FileDirectory.open(tmp_path)
 
 
-async def test_a_log_that_goes(tmp_path) -> None:
+async def test_dropping_the_log_removes_its_files(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
     log = directory.log(IDENTITY)
     log.load()
@@ -128,7 +128,7 @@ async def test_a_log_that_goes(tmp_path) -> None:
     await directory.aclose()
 
 
-async def test_keys_that_are_gone(tmp_path) -> None:
+async def test_missing_key_file_is_reported(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
     directory.state.save("node", b"me")
     await directory.aclose()
@@ -137,7 +137,7 @@ async def test_keys_that_are_gone(tmp_path) -> None:
         FileDirectory.open(tmp_path)
 
 
-async def test_in_memory() -> None:
+async def test_memory_directory_keeps_and_drops_its_log() -> None:
     directory = MemoryDirectory().open()
     log = directory.log(IDENTITY)
     assert log.load().is_empty

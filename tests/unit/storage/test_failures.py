@@ -131,7 +131,7 @@ def test_a_gap_is_refused(tmp_path) -> None:
     assert "ends at 3" in str(log.write(batch(entry(5))))
 
 
-def test_what_was_submitted_before_the_driver_heard_fails_too(tmp_path) -> None:
+def test_batches_queued_behind_a_failed_write_fail_too(tmp_path) -> None:
     """Through the thread: the second batch would fit behind the first, and must not be written
     when the first was not."""
     files = FailingFiles()
@@ -172,7 +172,7 @@ def wait_for(condition) -> None:
 
 
 @pytest.mark.parametrize("operation", OPERATIONS)
-def test_small_state_on_a_full_disk(tmp_path, operation) -> None:
+def test_state_file_recovers_from_a_full_disk(tmp_path, operation) -> None:
     files = FailingFiles()
     state = StateFile(tmp_path / "state", None, DiskThread(), files=files)
     assert state.write([{"a": b"1"}]) is None
@@ -187,7 +187,7 @@ def test_small_state_on_a_full_disk(tmp_path, operation) -> None:
     assert (found.load("a"), found.load("b")) == (b"3", b"2")
 
 
-def test_a_job_that_fails_and_one_after_it(tmp_path) -> None:
+def test_failed_disk_job_does_not_affect_the_next(tmp_path) -> None:
     disk = DiskThread(lambda job: job())
     answers = Answers()
 

@@ -29,7 +29,7 @@ def load(path, kek=None) -> KeyRing:
     return KeyRing.load(path / "keys", FILES, kek=kek)
 
 
-def test_an_open_ring(tmp_path) -> None:
+def test_unlocked_key_ring_loads_without_a_key(tmp_path) -> None:
     made = ring(tmp_path)
     found = load(tmp_path)
     assert found.ids == made.ids == (1,) and found.current_id == 1 and not found.locked
@@ -39,7 +39,7 @@ def test_an_open_ring(tmp_path) -> None:
     assert load(tmp_path, ONE)._keys == made._keys, "a key that is not needed is not used"
 
 
-def test_a_locked_ring(tmp_path) -> None:
+def test_locked_key_ring_needs_the_right_unlock_key(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE)
     assert KeyRing.is_locked(tmp_path / "keys", FILES)
     assert made._keys[1] not in (tmp_path / "keys").read_bytes()
@@ -63,7 +63,7 @@ def test_locking_wraps_and_draws_a_new_data_key(tmp_path) -> None:
     assert load(tmp_path, ONE).ids == (2,)
 
 
-def test_rotation_of_the_unlock_key(tmp_path) -> None:
+def test_rotating_the_unlock_key_invalidates_the_old_one(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE, kek_version=3)
     assert made.rewrap(TWO, 4) is False
     with pytest.raises(WrongUnlockKey):
@@ -71,7 +71,7 @@ def test_rotation_of_the_unlock_key(tmp_path) -> None:
     assert load(tmp_path, TWO).kek_version == 4
 
 
-def test_older_news_is_ignored(tmp_path) -> None:
+def test_older_unlock_key_version_is_ignored(tmp_path) -> None:
     made = ring(tmp_path, kek=TWO, kek_version=4)
     before = (tmp_path / "keys").read_bytes()
     assert made.rewrap(ONE, 3) is False
@@ -81,13 +81,13 @@ def test_older_news_is_ignored(tmp_path) -> None:
         made.rewrap(ONE, 4)
 
 
-def test_unlocking_for_good(tmp_path) -> None:
+def test_removing_the_unlock_key_keeps_the_data_keys(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE, kek_version=3)
     assert made.rewrap(None, 4) is False
     assert load(tmp_path)._keys == made._keys
 
 
-def test_without_a_seat_all_is_open_and_the_next_news_counts(tmp_path) -> None:
+def test_version_zero_unlocks_the_ring_and_accepts_any_later_key(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE, kek_version=30)
     assert made.rewrap(None, 0) is False
     assert load(tmp_path).kek_version == 0
@@ -105,7 +105,7 @@ def test_the_current_key_is_never_forgotten(tmp_path) -> None:
     assert made.ids == load(tmp_path, TWO).ids == (3,)
 
 
-def test_damage(tmp_path) -> None:
+def test_missing_damaged_or_newer_key_file_is_rejected(tmp_path) -> None:
     with pytest.raises(MissingFile):
         load(tmp_path)
     ring(tmp_path, kek=ONE)

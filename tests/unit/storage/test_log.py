@@ -1,4 +1,4 @@
-"""The log on real files: what was written comes back, whatever came between."""
+"""The log on real files: written data is recovered after restarts, snapshots and rollovers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def again(tmp_path, sealed=True, **options) -> Recovered:
     return log.recovered
 
 
-def test_nothing_was_written(tmp_path, sealed) -> None:
+def test_unused_log_is_empty_and_creates_no_files(tmp_path, sealed) -> None:
     before = sorted(tmp_path.rglob("*"))
     log = Log(tmp_path, sealed=sealed)
     assert log.recovered.is_empty
@@ -30,7 +30,7 @@ def test_nothing_was_written(tmp_path, sealed) -> None:
     assert before == []
 
 
-def test_what_was_written_comes_back(tmp_path, sealed) -> None:
+def test_written_entries_and_hard_state_are_recovered(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     configuration = encode_configuration(Configuration())
     log.put(Batch(HardState(3, 2, 9), (Entry(1, 3, EntryKind.MEMBERSHIP, configuration),)))
@@ -48,7 +48,7 @@ def test_what_was_written_comes_back(tmp_path, sealed) -> None:
     assert found.notes == () and found.snapshot is None
 
 
-def test_without_a_clean_end(tmp_path, sealed) -> None:
+def test_entries_are_recovered_without_a_clean_close(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(*entries(1, 3), term=1))
     assert again(tmp_path, sealed).entries == entries(1, 3)
@@ -63,7 +63,7 @@ def test_later_entries_replace_those_from_their_index(tmp_path, sealed) -> None:
     assert again(tmp_path, sealed).entries == expected
 
 
-def test_many_lives_continue_one_log(tmp_path, sealed) -> None:
+def test_log_continues_across_many_restarts(tmp_path, sealed) -> None:
     for life in range(6):
         log = Log(tmp_path, sealed=sealed)
         assert log.recovered.entries == entries(1, life * 2)
@@ -99,7 +99,7 @@ def test_a_received_snapshot_replaces_a_log_that_differs(tmp_path, sealed) -> No
     assert found.entries == entries(21, 22, 5) and found.hard_state.term == 5
 
 
-def test_a_snapshot_of_another_term_at_an_index_in_the_log(tmp_path, sealed) -> None:
+def test_snapshot_with_a_conflicting_term_discards_the_log(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(*entries(1, 10, 1), term=1))
     log.put(batch(snap=snapshot(5, 3), term=3))
@@ -117,7 +117,7 @@ def test_own_snapshot_keeps_the_entries_behind_it(tmp_path, sealed) -> None:
     assert found.snapshot == snapshot(7, 2) and found.entries == entries(8, 10, 2)
 
 
-def test_the_mark_survives_the_segment_it_was_written_in(tmp_path, sealed) -> None:
+def test_snapshot_marker_outlives_its_segment(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(*entries(1, 5), term=1))
     log.put(batch(snap=snapshot(5)))
@@ -135,7 +135,7 @@ def test_the_mark_survives_the_segment_it_was_written_in(tmp_path, sealed) -> No
     assert again(tmp_path, sealed).snapshot == snapshot(6)
 
 
-def test_large_entries_and_snapshots(tmp_path, sealed) -> None:
+def test_large_entries_and_snapshots_are_recovered(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     big = [entry(index, 1, bytes([index]) * 700_000) for index in range(1, 6)]
     log.put(batch(*big, term=1))
@@ -175,14 +175,14 @@ def test_old_snapshots_are_kept_with_the_log_behind_them(tmp_path, sealed) -> No
     again.close()
 
 
-def test_an_empty_snapshot(tmp_path, sealed) -> None:
+def test_empty_snapshot_is_recovered(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(snap=snapshot(3, 1, ())))
     log.close()
     assert again(tmp_path, sealed).snapshot == snapshot(3, 1, ())
 
 
-def test_nothing_of_the_contents_in_clear(tmp_path) -> None:
+def test_files_are_private_and_contain_no_plaintext(tmp_path) -> None:
     log = Log(tmp_path)
     log.put(batch(entry(1, 1, b"hunter2" * 9), term=1))
     log.put(batch(snap=snapshot(1, 1, (b"hunter2" * 99,))))

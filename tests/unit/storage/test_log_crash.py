@@ -92,7 +92,7 @@ QUICK_HOWS = [pytest.param(how, marks=pytest.mark.long) if how == "torn" else ho
 
 
 @pytest.mark.parametrize("how", HOWS)
-def test_every_operation_cut_in_turn(tmp_path, how) -> None:
+def test_power_loss_at_any_operation_keeps_acknowledged_writes(tmp_path, how) -> None:
     total = operations(tmp_path / "whole")
     assert total > 80
     for cut in range(total):
@@ -127,7 +127,7 @@ def check_and_go_on(root: Path, acknowledged: int, cut: int) -> None:
 
 
 @pytest.mark.parametrize("how", HOWS)
-def test_two_crashes_in_a_row(tmp_path, how) -> None:
+def test_crash_during_recovery_keeps_acknowledged_writes(tmp_path, how) -> None:
     """The second while the first is being recovered from."""
     total = operations(tmp_path / "whole")
     for cut in range(20, total, 11):
@@ -150,7 +150,7 @@ def test_two_crashes_in_a_row(tmp_path, how) -> None:
 
 
 @pytest.mark.parametrize("how", ["dropped", "torn"])
-def test_killed_at_every_operation_and_without_power_soon_after(tmp_path, how) -> None:
+def test_data_recovered_after_a_kill_survives_a_power_loss(tmp_path, how) -> None:
     """What a killed process had written and not synced is what the next one reads. That says so to
     its leader at once, who may count on it."""
     for cut in range(operations(tmp_path / "whole")):
@@ -221,7 +221,7 @@ class Locking:
 
 
 @pytest.mark.parametrize("how", QUICK_HOWS)
-def test_locking_and_a_new_data_key_cut_in_turn(tmp_path, how) -> None:
+def test_power_loss_during_locking_and_key_rotation_loses_nothing(tmp_path, how) -> None:
     """Nothing acknowledged is lost, and the next life ends what this one began: the data key that
     lay there in clear is in no file any more."""
 
@@ -278,7 +278,7 @@ def test_locking_and_a_new_data_key_cut_in_turn(tmp_path, how) -> None:
 
 @pytest.mark.parametrize("is_read", [False, True])
 @pytest.mark.parametrize("how", QUICK_HOWS)
-def test_small_state_cut_in_turn(tmp_path, how, is_read) -> None:
+def test_state_file_survives_a_crash_at_any_operation(tmp_path, how, is_read) -> None:
     """``is_read``: the process alone is killed, and the power is lost once another one has read."""
     changes: list[dict[str, bytes | None]] = [
         {"identity": b"me"},

@@ -85,7 +85,7 @@ def test_a_group_larger_than_a_segment_cannot_be_cut_unnoticed(tmp_path, sealed)
     stops(tmp_path, DamagedRecords, sealed=sealed, segment_bytes=1024)
 
 
-def test_a_segment_of_an_older_version_that_ends_within_a_record(tmp_path, sealed) -> None:
+def test_older_segment_ending_mid_record_recovers_its_whole_groups(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()
     header = attrs.evolve(decode_header(whole, SEGMENT, ""), reserved=0)
@@ -148,7 +148,7 @@ def test_a_flipped_bit_in_the_last_group_never_brings_other_entries(tmp_path, se
         log.close()
 
 
-def test_damage_in_an_earlier_segment(tmp_path, sealed) -> None:
+def test_damage_in_an_earlier_segment_names_the_file(tmp_path, sealed) -> None:
     for life in range(3):
         log = Log(tmp_path, sealed=sealed)
         log.put(batch(entry(life + 1), term=life + 1))
@@ -162,7 +162,7 @@ def test_damage_in_an_earlier_segment(tmp_path, sealed) -> None:
     stops(tmp_path, DamagedRecords, sealed=sealed)
 
 
-def test_records_moved_within_the_file(tmp_path, sealed) -> None:
+def test_records_moved_within_a_file_are_detected(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()
     path.write_bytes(whole[: ends[0]] + whole[ends[1] :])
@@ -170,7 +170,7 @@ def test_records_moved_within_the_file(tmp_path, sealed) -> None:
 
 
 @pytest.mark.parametrize("which", ["first", "middle", "last", "manifest"])
-def test_a_missing_file(tmp_path, sealed, which) -> None:
+def test_missing_file_is_reported(tmp_path, sealed, which) -> None:
     for life in range(3):
         log = Log(tmp_path, sealed=sealed)
         log.put(batch(entry(life + 1), term=life + 1))
@@ -183,7 +183,7 @@ def test_a_missing_file(tmp_path, sealed, which) -> None:
     assert str(error) == f"{path.name} is missing"
 
 
-def test_snapshots_missing_and_damaged(tmp_path, sealed) -> None:
+def test_missing_or_damaged_snapshots_are_reported(tmp_path, sealed) -> None:
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(*entries(1, 5), term=1), batch(snap=snapshot(3, 1, (b"a" * 100, b"b" * 100))))
     log.close()
@@ -198,14 +198,14 @@ def test_snapshots_missing_and_damaged(tmp_path, sealed) -> None:
     stops(tmp_path, MissingFile, sealed=sealed)
 
 
-def test_another_node_and_another_swarm(tmp_path, sealed) -> None:
+def test_log_of_another_node_or_swarm_is_rejected(tmp_path, sealed) -> None:
     three_groups(tmp_path, sealed)
     for identity in (Identity("swarm1", "node2"), Identity("swarm2", "node1")):
         error = stops(tmp_path, OtherNode, sealed=sealed, identity=identity)
         assert "node node1 of swarm swarm1" in str(error)
 
 
-def test_a_segment_of_another_node(tmp_path, sealed) -> None:
+def test_segment_of_another_node_is_rejected(tmp_path, sealed) -> None:
     three_groups(tmp_path / "a", sealed)
     log = Log(tmp_path / "b", sealed=sealed, identity=Identity("swarm1", "node2"))
     log.put(batch(entry(1), term=1))
@@ -215,7 +215,7 @@ def test_a_segment_of_another_node(tmp_path, sealed) -> None:
     stops(tmp_path / "a", OtherNode, sealed=sealed)
 
 
-def test_a_newer_format(tmp_path, sealed) -> None:
+def test_newer_format_is_rejected(tmp_path, sealed) -> None:
     path, _ = three_groups(tmp_path, sealed)
     for file in (path, tmp_path / "raft" / "manifest"):
         whole = file.read_bytes()
@@ -225,7 +225,7 @@ def test_a_newer_format(tmp_path, sealed) -> None:
         file.write_bytes(whole)
 
 
-def test_the_keys_of_another_directory(tmp_path) -> None:
+def test_keys_of_another_directory_are_rejected(tmp_path) -> None:
     three_groups(tmp_path / "a", True)
     Log(tmp_path / "b", seed=2).close()
     (tmp_path / "a/keys").write_bytes((tmp_path / "b/keys").read_bytes())
@@ -233,12 +233,12 @@ def test_the_keys_of_another_directory(tmp_path) -> None:
     assert "data key 1" in str(error)
 
 
-def test_sealed_but_no_ring(tmp_path) -> None:
+def test_encrypted_log_without_a_key_ring_is_rejected(tmp_path) -> None:
     three_groups(tmp_path, True)
     stops(tmp_path, WrongDataKey, sealed=False)
 
 
-def test_a_segment_that_does_not_count_is_cleared_away(tmp_path, sealed) -> None:
+def test_incomplete_segment_is_removed(tmp_path, sealed) -> None:
     path, _ = three_groups(tmp_path, sealed)
     stray = path.with_name("0000000000000002.wal")
     stray.write_bytes(b"half a header")

@@ -68,7 +68,7 @@ class History:
 
 @given(steps=STEPS, sealed=st.booleans(), together=st.integers(1, 4))
 @settings(max_examples=60)
-def test_what_is_there_is_what_was_written(steps, sealed, together) -> None:
+def test_recovered_log_matches_the_model(steps, sealed, together) -> None:
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
         history, memory = History(), MemoryStorage(lambda job: job())

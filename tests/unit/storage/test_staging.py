@@ -1,4 +1,4 @@
-"""Directories that are whole or not there, and what a killed maker leaves."""
+"""Directories are created atomically, and leftovers of a killed process are cleaned up."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def names(path: Path) -> list[str]:
     return sorted(one.name for one in path.iterdir())
 
 
-def test_it_takes_its_name_at_the_end(tmp_path: Path) -> None:
+def test_staged_directory_appears_only_when_complete(tmp_path: Path) -> None:
     target = tmp_path / "it"
     with staged_directory(target, "it") as path:
         (path / "file").write_bytes(b"whole")
@@ -39,13 +39,13 @@ def test_it_takes_its_name_at_the_end(tmp_path: Path) -> None:
         pass
 
 
-def test_it_goes_if_its_making_fails(tmp_path: Path) -> None:
+def test_staged_directory_is_removed_on_failure(tmp_path: Path) -> None:
     with pytest.raises(ZeroDivisionError), staged_directory(tmp_path / "it", "it"):
         raise ZeroDivisionError
     assert names(tmp_path) == []
 
 
-def test_what_a_killed_maker_left_goes_with_the_next(tmp_path: Path) -> None:
+def test_leftovers_of_a_killed_process_are_removed_by_the_next(tmp_path: Path) -> None:
     """While it lives its part stays, whoever makes the same."""
     target = tmp_path / "it"
     command = [sys.executable, "-c", MAKER, str(target)]
@@ -61,7 +61,7 @@ def test_what_a_killed_maker_left_goes_with_the_next(tmp_path: Path) -> None:
     assert names(tmp_path) == ["it"]
 
 
-def test_what_is_not_proved_to_be_left_over_stays(tmp_path: Path) -> None:
+def test_files_not_proven_to_be_leftovers_are_kept(tmp_path: Path) -> None:
     for name in ("it.abcdefgh.part", "other.abcdefgh.part", "it.part", "it.a.b.part"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "data").write_bytes(b"")

@@ -1,4 +1,4 @@
-"""The log form: small, complete, and refused by name when it is not ours."""
+"""Log entry encoding: compact and complete, with foreign data rejected by name."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_spec_that_no_service_holds_is_written_once() -> None:
     assert b"".join(chunks).count(b"c" * 300) == 1
 
 
-def test_a_change_is_its_fields() -> None:
+def test_update_is_encoded_as_its_changed_fields() -> None:
     leader, follower = _pair()
     tx = leader.begin(2, 101.0)
     _tasks(tx, SPEC.task)
@@ -100,7 +100,7 @@ def test_a_change_is_its_fields() -> None:
     assert len(_settle(tx, leader, follower)) < TASKS * 50
 
 
-def test_tasks_of_a_service_that_goes_in_the_same_entry() -> None:
+def test_tasks_share_their_spec_when_the_service_is_deleted_in_the_entry() -> None:
     leader, follower = _pair()
     tx = leader.begin(2, 101.0)
     _tasks(tx, SPEC.task)
@@ -162,7 +162,7 @@ def test_an_entry_that_does_not_fit_is_a_broken_invariant(item: list[object]) ->
         follower.apply(2, _entry(["service", [item]]))
 
 
-def test_equal_is_written_alike() -> None:
+def test_equal_values_are_encoded_identically() -> None:
     """Whole seconds and the order of labels make no difference between members."""
     leader, follower = _pair()
     tx = leader.begin(2, 101)

@@ -35,7 +35,7 @@ def test_too_many_records_go_oldest_first(monkeypatch: pytest.MonkeyPatch) -> No
     assert [record.id for record in tx.all("request")] == ["r3", "r4", "r5"]
 
 
-def test_a_turn_is_not_filled_by_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expiry_is_limited_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "EXPIRED_PER_TURN_MAX", 2)
     tx = _store(1.0, 2.0, 3.0).begin(9, 9999.0)
     assert [expire_requests(tx, tx.now) for _ in range(3)] == [2, 1, 0]

@@ -51,7 +51,7 @@ def test_slices_are_small_and_make_the_same_store() -> None:
     assert list(restored.snapshot().chunks()) == chunks
 
 
-def test_a_snapshot_is_of_one_moment() -> None:
+def test_snapshot_is_unaffected_by_later_writes() -> None:
     store = _store()
     digest, writer = store.digest(), store.snapshot()
     chunks = writer.chunks()
@@ -80,7 +80,7 @@ def test_large_payloads_make_small_slices() -> None:
     assert Store.restore(chunks).digest() == store.digest()
 
 
-def test_chunk_by_chunk() -> None:
+def test_snapshot_can_be_restored_chunk_by_chunk() -> None:
     store, reader = _store(), SnapshotReader()
     for chunk in store.snapshot().chunks():
         reader.feed(chunk)
@@ -88,7 +88,7 @@ def test_chunk_by_chunk() -> None:
 
 
 @pytest.mark.parametrize("missing", [0, 1, 3, -1])
-def test_a_part_is_refused(missing: int) -> None:
+def test_incomplete_snapshot_is_rejected(missing: int) -> None:
     chunks = list(_store().snapshot().chunks())
     del chunks[missing]
     with pytest.raises(InvalidArgument):
@@ -109,7 +109,7 @@ def test_another_format_is_refused_by_name(header: bytes, text: str) -> None:
         Store.restore([header])
 
 
-def test_nothing_is_no_snapshot() -> None:
+def test_empty_snapshot_data_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="truncated"):
         Store.restore([])
 

@@ -66,7 +66,7 @@ def test_settled_readers_see_nothing_before_the_install() -> None:
     assert (store.version, store.stamp) == (commit.version, commit.stamp) == (4, 200.0)
 
 
-def test_compare_and_swap() -> None:
+def test_update_of_a_stale_version_is_rejected() -> None:
     store = _store()
     tx = store.begin(4, 200.0)
     service = tx.service("s1")
@@ -103,7 +103,7 @@ def test_names_are_unique_whatever_the_case(name: str) -> None:
     assert found is not None and found.id == "s2"
 
 
-def test_what_is_missing_or_taken_is_refused() -> None:
+def test_missing_objects_and_duplicate_ids_are_rejected() -> None:
     tx = _store().begin(4, 200.0)
     with pytest.raises(AlreadyExists):
         tx.create(Task("t1", "s1", SPEC.task), WHY)
@@ -131,7 +131,7 @@ def test_change_is_update_of_a_changed_copy() -> None:
     assert len(one.changes_since(0)) == 2 and one.changes() == other.changes()
 
 
-def test_the_raw_log_and_the_net_changes() -> None:
+def test_net_changes_merge_the_raw_writes_to_each_object() -> None:
     """A task created and placed in one turn is one change, because of its creation."""
     tx = _store().begin(4, 200.0)
     mark = tx.mark()
@@ -198,7 +198,7 @@ def test_callers_may_write_while_they_iterate() -> None:
     assert [task.id for task in tx.tasks()] == ["t1x", "t2x", "t3x"]
 
 
-def test_room_counts_down_and_is_no_wall() -> None:
+def test_room_counts_down_but_is_not_a_hard_limit() -> None:
     tx = _store().begin(4, 200.0, changes_max=2)
     for id in ("t1", "t2", "t3"):
         _shut(tx, id)
@@ -206,7 +206,7 @@ def test_room_counts_down_and_is_no_wall() -> None:
     assert len(tx.changes()) == 3
 
 
-def test_one_transaction_is_installed_on_what_it_saw() -> None:
+def test_transaction_installs_only_on_the_version_that_it_read() -> None:
     store = _store()
     first, second = store.begin(4, 200.0), store.begin(5, 200.0)
     store.install(first)
@@ -226,7 +226,7 @@ def test_a_fork_is_never_installed_and_leaves_nothing() -> None:
     assert store.digest() == digest and len(fork.changes()) == 1
 
 
-def test_the_swarm_object() -> None:
+def test_swarm_object_is_available_only_once_created() -> None:
     store = Store()
     assert not store.has_swarm
     with pytest.raises(AssertionError):

@@ -20,7 +20,7 @@ def _commit(store: Store, *ids: str) -> None:
     store.install(tx)
 
 
-def test_a_watch_begins_now_unless_told() -> None:
+def test_watch_starts_at_the_current_version_by_default() -> None:
     store = Store()
     _commit(store, "n1")
     watch, earlier = store.watch(), store.watch(0)
@@ -30,7 +30,7 @@ def test_a_watch_begins_now_unless_told() -> None:
     assert watch.take() == [] and watch.version == 2
 
 
-def test_only_some_kinds() -> None:
+def test_watch_filters_by_kind() -> None:
     store = Store()
     watch = store.watch(kinds=["node"])
     _commit(store, "n1", "n2")
@@ -40,7 +40,7 @@ def test_only_some_kinds() -> None:
     assert watch.version == 2  # resuming goes on after what was left out, too
 
 
-def test_a_part_at_a_time() -> None:
+def test_take_returns_at_most_the_requested_number_of_commits() -> None:
     store = Store()
     watch = store.watch()
     for number in range(5):
@@ -48,7 +48,7 @@ def test_a_part_at_a_time() -> None:
     assert [len(watch.take(2)) for _ in range(4)] == [2, 2, 1, 0]
 
 
-def test_waking() -> None:
+def test_commit_wakes_the_watcher() -> None:
     store, woken = Store(), []
     watch = store.watch(wake=lambda: woken.append(1))
     _commit(store, "n1")

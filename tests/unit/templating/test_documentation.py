@@ -13,7 +13,7 @@ from pyswarm.templating.parser import ACTIONS_MAX, BLOCKS_MAX, PARENS_MAX
 TEXT = (Path(__file__).parents[3] / "docs" / "templating.md").read_text(encoding="utf-8")
 
 
-def test_numbers_and_names() -> None:
+def test_documented_limits_and_functions_match_the_code() -> None:
     for number in (OUTPUT_MAX, STEPS_MAX, ACTIONS_MAX):
         assert f"{number:,}" in TEXT
     assert f"{BLOCKS_MAX} blocks and {PARENS_MAX} parentheses" in TEXT

@@ -66,7 +66,7 @@ DATA = {
         ("{{true}}{{.None}}", "true<no value>"),
     ],
 )
-def test_what_comes_out(text: str, wanted: str | None) -> None:
+def test_templates_expand_as_in_go(text: str, wanted: str | None) -> None:
     assert expand(text, DATA) == ("1 -7 16 15 1000 1.5 1e+30 97" if wanted is None else wanted)
 
 
@@ -87,7 +87,7 @@ def test_what_comes_out(text: str, wanted: str | None) -> None:
         ('"%x" "hi"', "6869"),
     ],
 )
-def test_printf(form: str, wanted: str | None) -> None:
+def test_printf_formats_as_in_go(form: str, wanted: str | None) -> None:
     if wanted is None:
         wanted = "1     2 3    | 00004 +5 ff FF 10 101 A U+0041"
     assert expand(f"{{{{printf {form}}}}}", DATA) == wanted
@@ -125,7 +125,9 @@ CONTEXT = Struct("*template.Context", Service=Struct("struct { ID string }", ID=
         ),
     ],
 )
-def test_a_refusal_says_where(text: str, sentence: str, place: tuple[int, int]) -> None:
+def test_template_error_has_a_line_and_column(
+    text: str, sentence: str, place: tuple[int, int]
+) -> None:
     with pytest.raises(TemplateError) as caught:
         expand(text, CONTEXT)
     assert str(caught.value) == sentence
@@ -168,7 +170,7 @@ def test_a_refusal_says_where(text: str, sentence: str, place: tuple[int, int]) 
         ("{{1}}" * 5000, "more than 4096 actions"),
     ],
 )
-def test_what_cannot_be_read(text: str, problem: str) -> None:
+def test_syntax_errors_get_gos_messages(text: str, problem: str) -> None:
     with pytest.raises(TemplateError) as caught:
         check(text)
     assert str(caught.value) == f"template: expansion:1: {problem}"
@@ -196,14 +198,14 @@ def test_what_cannot_be_read(text: str, problem: str) -> None:
         ("{{range 3}}{{end}}", "range can't iterate over 3"),
     ],
 )
-def test_what_cannot_be_filled_in(text: str, problem: str) -> None:
+def test_execution_errors_get_gos_messages(text: str, problem: str) -> None:
     check(text)  # it can be read
     with pytest.raises(TemplateError) as caught:
         expand(text, DATA)
     assert str(caught.value).endswith(f">: {problem}")
 
 
-def test_functions_of_the_callers_own() -> None:
+def test_custom_functions_can_be_called() -> None:
     assert expand('{{shout "a"}}', {}, functions={"shout": lambda text: text + "!"}) == "a!"
     with pytest.raises(TemplateError, match='function "shout" not defined'):
         expand('{{shout "a"}}', {})
@@ -253,6 +255,6 @@ def test_nothing_of_python_or_jinja2_can_be_reached(text: str) -> None:
             expand(text, DATA)
 
 
-def test_what_has_no_place_in_a_template_is_refused() -> None:
+def test_unsupported_value_types_are_rejected() -> None:
     with pytest.raises(TemplateError, match="do not support values of type"):
         expand("{{.x.y}}", {"x": object()})

@@ -37,7 +37,7 @@ def task(container: ContainerSpec, slot: int = 2) -> Task:
     )
 
 
-def test_every_placeholder() -> None:
+def test_every_placeholder_is_expanded() -> None:
     done = expand_task(task(ContainerSpec("app", env=(f"A={ALL}",))), NODE)
     assert done.spec.container is not None
     wanted = "A=s1|web|map[l1:v1]|n1|host-1|x86_64|linux|t1|web.2.t1|2"
@@ -49,7 +49,7 @@ def test_the_slot_of_a_task_without_one_is_its_node() -> None:
     assert done.spec.container is not None and done.spec.container.hostname == "h-n1"
 
 
-def test_which_fields_are_filled_in() -> None:
+def test_only_templatable_fields_are_expanded() -> None:
     volume = VolumeOptions(labels={"{{x": "{{.Task.ID}}"}, driver_options={"o": "{{.Node.ID}}"})
     container = ContainerSpec(
         "app",
@@ -114,7 +114,7 @@ def test_a_bad_template_is_refused_in_swarms_words(container: ContainerSpec, sen
     assert caught.value.line == 1 and caught.value.hint
 
 
-def test_the_stand_in_has_no_labels() -> None:
+def test_placeholder_task_used_for_validation_has_no_labels() -> None:
     """As Swarm has it: a label is asked for with ``index``."""
     checked = check_container(ContainerSpec("a", env=('A={{index .Service.Labels "x"}}',)))
     assert checked.env == ("A=",)
@@ -133,12 +133,12 @@ def payload(text: bytes, driver: str = "golang") -> bytes:
     )
 
 
-def test_payloads_take_in_others() -> None:
+def test_payload_templates_can_include_other_secrets_and_configs() -> None:
     text = b'{{secret "db"}} {{config "/etc/x"}} {{env "MODE"}}{{env "NONE"}} {{.Task.Slot}}'
     assert payload(text) == b"hunter2 conf prod 2"
 
 
-def test_what_is_taken_in_is_not_looked_through() -> None:
+def test_included_payload_is_not_expanded_again() -> None:
     assert payload(b'\xfe{{secret "raw"}}') == b"\xfe\xff{{.Task.ID}}"
 
 
@@ -150,12 +150,12 @@ def test_what_is_taken_in_is_not_looked_through() -> None:
         (b"{{.Task.ID}}", "nosuch", "unrecognized template type"),
     ],
 )
-def test_payloads_that_do_not_work(text: bytes, driver: str, problem: str) -> None:
+def test_invalid_payload_templates_are_rejected(text: bytes, driver: str, problem: str) -> None:
     with pytest.raises(TemplateError, match=problem):
         payload(text, driver)
 
 
-def test_a_payload_is_read_when_it_is_created() -> None:
+def test_payload_template_is_parsed_at_creation() -> None:
     check_payload(b'{{secret "later"}}', "golang")
     check_payload(b"{{", "nosuch")  # Docker takes it; the task is rejected
     check_payload(b"{{", "")

@@ -25,7 +25,7 @@ def web(replicas=6, cpu=1, **more):
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
-def test_an_update_that_sticks_fails_every_assertion(order):
+def test_stuck_update_fails_every_assertion(order):
     fleet, large = zones(web()), web(cpu=64, update_order=order)
     stuck = fleet.deploy(large)
     for check in (
@@ -49,7 +49,7 @@ def test_an_update_is_followed_through_delays_and_approval():
         fleet.assert_rolls_out(p.service("webb"))
 
 
-def test_restart_policies_scaling_down_and_removal():
+def test_fleet_follows_restart_policies_scaling_down_and_removal():
     lost = zones(web(3, restart_condition="none")).lose("n2")
     assert lost.missing == {"web": 1}
     with pytest.raises(AssertionError, match="2 are and 1 are missing"):
@@ -62,7 +62,7 @@ def test_restart_policies_scaling_down_and_removal():
     assert zones(web()).lose("n0").restore("n0").plan.counts("web")["n0"] == 0
 
 
-def test_priorities_and_addresses_count():
+def test_fleet_accounts_for_priorities_and_addresses():
     fleet = zones(web(12), p.service("urgent", replicas=0, reserve_cpu=1, priority=5))
     assert fleet.capacity("urgent") == 0
     after = fleet.scale("urgent", 2)
@@ -190,7 +190,7 @@ def test_nodes_load_as_people_save_them(way, tmp_path):
         ("[]\n", "lists no node"),
     ],
 )
-def test_files_with_mistakes(text, error, tmp_path):
+def test_invalid_files_are_rejected(text, error, tmp_path):
     (tmp_path / "nodes.json").write_text(text)
     with pytest.raises(InvalidArgument, match=error):
         p.load(nodes=tmp_path / "nodes.json")
@@ -236,7 +236,7 @@ class Scoring:
         (lambda node, group: node.tasks.clear() or True, "changed node.tasks"),
     ],
 )
-def test_check_plugin_finds(plugin, problem):
+def test_check_plugin_detects_faulty_plugins(plugin, problem):
     with pytest.raises(AssertionError, match=problem):
         p.check_plugin(plugin)
 

@@ -40,7 +40,7 @@ def refused(call: Any, *args: Any, **options: Any) -> str:
     return str(caught.value)
 
 
-def test_builders_take_the_keys_of_a_plan_file() -> None:
+def test_builders_accept_the_keys_of_a_plan_file() -> None:
     one = node("a", cpus=2.5, memory="1g", labels={"rack": 3}, availability="drain")
     assert one.hostname == "a" and dict(one.spec.labels) == {"rack": "3"}
     assert [n.hostname for n in nodes(2, "edge")] == ["edge-1", "edge-2"]
@@ -51,7 +51,7 @@ def test_builders_take_the_keys_of_a_plan_file() -> None:
         service("web", constraints=["node.role=worker"])
 
 
-def test_what_passes() -> None:
+def test_assertions_pass_for_satisfied_placements() -> None:
     fleet = racks(preferences=SPREAD)
     assert_placed(fleet, "web")
     assert_placed(fleet.plan, "web", 6)
@@ -64,7 +64,7 @@ def test_what_passes() -> None:
     assert_placed(racks(constraints=["node.labels.rack==3"]), "web", on={"rack": 3})
 
 
-def test_a_failure_tells_what_waits_and_shows_the_plan() -> None:
+def test_failure_lists_pending_tasks_and_shows_the_plan() -> None:
     fleet = racks(constraints=["node.labels.rack==3"]).scale("web", 9)
     told = refused(assert_placed, fleet, "web")
     assert told.startswith("web: expected all placed, 8 are and 1 wait\n")
@@ -78,7 +78,7 @@ def test_a_failure_tells_what_waits_and_shows_the_plan() -> None:
     assert_pending(fleet, "web")
 
 
-def test_a_failure_tells_why_not_there() -> None:
+def test_failure_explains_why_the_expected_nodes_were_not_used() -> None:
     fleet = racks(constraints=["node.labels.rack!=2"]).drain("r3-1")
     told = refused(assert_placed, fleet, "web", on={"rack": [2, 3]})
     assert told.startswith("web: expected all on rack=[2, 3], found 2 of 6, and 0 wait")
@@ -88,7 +88,7 @@ def test_a_failure_tells_why_not_there() -> None:
     assert "expected 6 on r1-1, found 2 of 6" in refused(assert_placed, fleet, "web", 6, on="r1-1")
 
 
-def test_a_failure_of_spread_tells_the_numbers() -> None:
+def test_spread_failure_shows_the_counts() -> None:
     fleet = Fleet([*nodes(3, "a", labels={"zone": "a"}), node("b", labels={"zone": "b"})])
     fleet = fleet.deploy(service("web", replicas=8))
     told = refused(assert_spread, fleet, "web", over="zone")
@@ -106,7 +106,7 @@ def test_nodes_that_cannot_have_tasks_do_not_count_for_spread() -> None:
     assert_spread(fleet, "web", over="rack")
 
 
-def test_what_is_lost_moves_and_what_comes_back_gets_nothing() -> None:
+def test_tasks_leave_a_lost_node_and_do_not_return_when_it_is_restored() -> None:
     before = racks(preferences=SPREAD).settled()
     assert before.plan.pending == () and before.plan.assignments == ()
     after = before.lose(rack=1)
@@ -127,7 +127,7 @@ def test_pause_keeps_and_drain_moves() -> None:
     assert joined.scale("web", 6).plan.counts("web")["node-3"] == 2
 
 
-def test_capacity() -> None:
+def test_capacity_is_the_number_of_replicas_that_fit() -> None:
     fleet = racks()
     assert fleet.capacity("web") == 24
     assert fleet.settled().capacity("web") == 24
@@ -136,14 +136,14 @@ def test_capacity() -> None:
     assert few.capacity("web") == 16
 
 
-def test_what_waits_is_not_there_and_is_asked_for_again() -> None:
+def test_pending_tasks_are_not_existing_and_are_scheduled_again() -> None:
     fleet = racks().scale("web", 30).settled()
     assert len(fleet.existing) == 24
     assert_pending(fleet, "web", 6)
     assert_placed(fleet.add(node("new", cpus=8)), "web", 30)
 
 
-def test_network_drivers_and_documents() -> None:
+def test_network_drivers_and_plan_documents_are_supported() -> None:
     made = [node("a", plugins=["Network/weave"]), node("b", plugins=["Network/other"])]
     fleet = Fleet(made, [service("web", replicas=2, network_drivers=["weave"])])
     assert_placed(fleet, "web", on="a")
@@ -153,7 +153,7 @@ def test_network_drivers_and_documents() -> None:
     assert_placed(document(data), "web", on="a")
 
 
-def test_what_is_refused() -> None:
+def test_invalid_arguments_are_rejected() -> None:
     fleet = racks()
     for call in (
         lambda: assert_placed(fleet, "nope"),
@@ -172,7 +172,7 @@ def test_what_is_refused() -> None:
         plan_of("web")
 
 
-def test_under_pytest_nothing_is_imported(tmp_path: Path) -> None:
+def test_pytest_plugin_works_without_an_import(tmp_path: Path) -> None:
     """The plugin is found by its entry point; a failing test prints the explanation."""
     (tmp_path / "test_it.py").write_text(
         "def test_fits(placement, assert_placed, assert_pending, assert_spread):\n"

@@ -17,7 +17,7 @@ def _task(id: str, version: int = 1, **fields) -> Task:
     return Task(id, "s", TaskSpec(), version, slot=1, service_name="web", **fields)
 
 
-def test_only_changes_are_told_and_only_once() -> None:
+def test_only_changes_are_sent_and_only_once() -> None:
     overview = Overview([Node("n", version=1), _service(), _task("a")])
     assert {kind: len(rows) for kind, rows in overview.full().items()} == {
         "node": 1,

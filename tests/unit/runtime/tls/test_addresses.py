@@ -28,26 +28,26 @@ def test_addresses_are_split(text: str, host: str, port: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", ":9", "1.2.3.4:x", "1.2.3.4:99999", "1.2.3.4:-1"])
-def test_what_is_none_is_refused(text: str) -> None:
+def test_malformed_addresses_are_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         addresses.split(text)
 
 
-def test_the_default_is_every_address() -> None:
+def test_default_listen_address_is_the_wildcard() -> None:
     assert listen_address(None) == Address("0.0.0.0", 2377)
     assert listen_address("lo:7").host == "127.0.0.1"
     assert listen_address(None, "127.0.0.5:4000") == Address("127.0.0.5", 4000)
     assert listen_address(None, "192.0.2.9:4000") == Address("0.0.0.0", 2377)  # behind a NAT
 
 
-def test_bad_listening_addresses() -> None:
+def test_invalid_listen_addresses_are_rejected() -> None:
     with pytest.raises(InvalidArgument, match=r'could not parse listen address "1\.2\.3\.4:x"'):
         listen_address("1.2.3.4:x")
     with pytest.raises(InvalidArgument, match="listen address must be an IP address or network"):
         listen_address("nothing0")
 
 
-def test_what_is_advertised() -> None:
+def test_advertise_address_is_derived_and_validated() -> None:
     every, one = Address("0.0.0.0", 2377), Address("127.0.0.2", 9)
     assert advertise_address(None, one) == one
     assert advertise_address("192.0.2.1", one) == Address("192.0.2.1", 9)
@@ -108,21 +108,21 @@ LO = link("lo", "127.0.0.1", "::1")
         ([link("eth0", "169.254.1.1"), link("eth1", "192.0.2.1")], ["192.0.2.1"]),
     ],
 )
-def test_where_a_system_may_be_found(
+def test_system_addresses_lists_the_usable_candidates(
     monkeypatch: pytest.MonkeyPatch, links: list[Interface], wanted: list[str]
 ) -> None:
     monkeypatch.setattr(addresses, "interfaces", lambda: tuple(links))
     assert [address for _, address in addresses.system_addresses()] == wanted
 
 
-def test_who_listens_with_ipv6_is_found_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ipv6_listener_advertises_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -> None:
     links = (LO, link("eth0", "192.0.2.1", "2001:db8::1", "fe80::1"))
     monkeypatch.setattr(addresses, "interfaces", lambda: links)
     assert advertise_address(None, Address("::", 9)) == Address("2001:db8::1", 9)
     assert advertise_address(None, Address("0.0.0.0", 9)) == Address("192.0.2.1", 9)
 
 
-def test_an_interface_stands_for_its_only_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interface_name_resolves_to_its_only_address(monkeypatch: pytest.MonkeyPatch) -> None:
     every = Address("0.0.0.0", 2377)
     links = (link("one", "192.0.2.1"), link("two", "192.0.2.2", "192.0.2.3"), link("none"))
     monkeypatch.setattr(addresses, "interfaces", lambda: links)
@@ -135,7 +135,7 @@ def test_an_interface_stands_for_its_only_address(monkeypatch: pytest.MonkeyPatc
             advertise_address(name, every)
 
 
-def test_the_interfaces_of_this_host() -> None:
+def test_host_interfaces_are_listed() -> None:
     before = {name for _, name in socket.if_nameindex()}
     found = {one.name: one for one in interfaces()}
     after = {name for _, name in socket.if_nameindex()}  # those of containers come and go

@@ -1,4 +1,4 @@
-"""What a joiner is told whose clock does not suit the swarm's certificates."""
+"""The error for a joining node whose clock is outside the certificates' validity."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEAF = load_bundle(
 
 
 @pytest.mark.parametrize("ours", [NOW - HOUR, NOW, NOW + 80 * DAY])
-def test_clocks_that_suit(ours: float) -> None:
+def test_clock_within_certificate_validity_is_accepted(ours: float) -> None:
     check_clock("m:1", LEAF, ROOT.cert_pem, theirs=NOW, ours=ours)
 
 
@@ -36,7 +36,9 @@ def test_clocks_that_suit(ours: float) -> None:
         (NOW + 91 * DAY, NOW + 91 * DAY, "have expired"),
     ],
 )
-def test_clocks_that_do_not(theirs: float, ours: float, said: str) -> None:
+def test_clock_outside_certificate_validity_is_rejected(
+    theirs: float, ours: float, said: str
+) -> None:
     with pytest.raises(ClockRefused) as refused:
         check_clock("m:1", LEAF, ROOT.cert_pem, theirs=theirs, ours=ours)
     assert str(refused.value) == (

@@ -102,7 +102,7 @@ async def test_of_two_connections_opened_at_once_one_stays(
         assert a.broken == b.broken == []
 
 
-async def test_nobody_there_is_said_and_then_known(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unreachable_peer_is_reported_and_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(endpoint, "BACKOFF_MAX_S", 600.0)
     monkeypatch.setattr(endpoint, "BACKOFF_FIRST_S", 600.0)
     async with peers(Peer("a")) as (a,):
@@ -116,7 +116,7 @@ async def test_nobody_there_is_said_and_then_known(monkeypatch: pytest.MonkeyPat
         assert a.say(b, Heartbeat("s"))
 
 
-async def test_a_broken_line_is_said_and_made_anew() -> None:
+async def test_broken_connection_is_reported_and_reopened() -> None:
     async with peers(Peer("a")) as (a,):
         b = Peer("b")
         async with b.door.serving(b.broke):
@@ -141,7 +141,7 @@ async def test_a_message_reaches_the_node_it_is_for_or_nobody() -> None:
 
 
 @pytest.mark.parametrize("addr", ["x" * 300 + ":1", "a\0b:1", "[]:5", ":", "nowhere", "\udcff:1"])
-async def test_an_address_that_is_none_does_no_harm(
+async def test_malformed_address_does_not_break_the_endpoint(
     addr: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(endpoint, "CONNECT_S", 1.0)  # a name server may take its time
@@ -162,7 +162,7 @@ async def test_another_swarms_node_is_refused() -> None:
         assert "certificate verify failed" in a.problems[0].reason
 
 
-async def test_what_a_worker_may_not_say_is_dropped_and_counted() -> None:
+async def test_unauthorized_worker_message_is_dropped_and_counted() -> None:
     async with peers(Peer("a"), Peer("w", Role.WORKER)) as (a, worker):
         worker.say(a, HeartbeatAnswer("s", 1.0))
         worker.say(a, Heartbeat("mine"))
@@ -171,7 +171,7 @@ async def test_what_a_worker_may_not_say_is_dropped_and_counted() -> None:
         assert a.door.refused["role"] == 1
 
 
-async def test_a_removed_node_is_told_so_and_not_heard() -> None:
+async def test_removed_node_is_notified_and_ignored() -> None:
     async with peers(Peer("a"), Peer("w", Role.WORKER)) as (a, worker):
         a.door.is_revoked = lambda node_id: node_id == "w"
         worker.say(a, Heartbeat("s"))
@@ -224,7 +224,7 @@ async def test_a_peer_that_falls_silent_is_given_up(monkeypatch: pytest.MonkeyPa
         assert not a.door._members
 
 
-async def test_hosts_that_never_answer_hold_nobody_up_and_are_given_up(
+async def test_unresponsive_hosts_time_out_without_blocking_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They take a call and say nothing: an agent's other managers are heard meanwhile."""
@@ -257,7 +257,7 @@ async def test_an_expired_certificate_ends_its_connection(
         await until(lambda: not a.door._members)
 
 
-async def test_a_renewed_certificate_keeps_the_line_and_a_new_role_is_shown_at_once(
+async def test_renewal_keeps_the_connection_and_a_new_role_applies_at_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "RETIRE_S", 0.05)

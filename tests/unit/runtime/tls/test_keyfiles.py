@@ -52,7 +52,7 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-async def test_pem_files_with_their_modes(tmp_path: Path) -> None:
+async def test_credentials_are_stored_as_pem_files_with_the_right_modes(tmp_path: Path) -> None:
     disk = opened(tmp_path)
     assert disk.certificates.load() is None
     disk.certificates.put(ONE)
@@ -76,7 +76,7 @@ async def test_pem_files_with_their_modes(tmp_path: Path) -> None:
     await again.aclose()
 
 
-async def test_locked_rotated_and_unlocked(tmp_path: Path) -> None:
+async def test_key_file_follows_locking_rotation_and_unlocking(tmp_path: Path) -> None:
     disk = opened(tmp_path)
     disk.certificates.put(ONE)
     place = tmp_path / "certificates" / KEY
@@ -104,7 +104,7 @@ async def test_locked_rotated_and_unlocked(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
-async def test_openssl_reads_it_with_the_unlock_key(tmp_path: Path) -> None:
+async def test_openssl_decrypts_the_key_with_the_unlock_key(tmp_path: Path) -> None:
     disk = opened(tmp_path, FIRST)
     disk.certificates.put(ONE)
     await disk.wrap_keys(FIRST, 5)
@@ -114,7 +114,9 @@ async def test_openssl_reads_it_with_the_unlock_key(tmp_path: Path) -> None:
     assert b"BEGIN PRIVATE KEY" in done.stdout
 
 
-async def test_a_crash_between_the_key_and_the_data_keys(tmp_path: Path) -> None:
+async def test_key_is_readable_after_a_crash_before_the_data_keys_are_written(
+    tmp_path: Path,
+) -> None:
     """Whether the data keys had followed or not, what opens them opens the key."""
     disk = opened(tmp_path)
     disk.certificates.put(ONE)
@@ -141,7 +143,7 @@ async def test_a_crash_between_the_key_and_the_data_keys(tmp_path: Path) -> None
     await disk.aclose()
 
 
-async def test_a_crash_between_the_key_and_its_certificate(tmp_path: Path) -> None:
+async def test_crash_between_key_and_certificate_is_recovered(tmp_path: Path) -> None:
     disk = opened(tmp_path)
     disk.certificates.put(ONE)
     place = tmp_path / "certificates"
@@ -156,7 +158,7 @@ async def test_a_crash_between_the_key_and_its_certificate(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("name", [KEY, CERTIFICATE, ROOT])
-async def test_files_that_are_missing_damaged_or_unreadable(tmp_path: Path, name: str) -> None:
+async def test_missing_damaged_or_unreadable_files_are_reported(tmp_path: Path, name: str) -> None:
     disk = opened(tmp_path)
     disk.certificates.put(ONE)
     await disk.wrap_keys(FIRST, 5)
@@ -179,7 +181,7 @@ async def test_files_that_are_missing_damaged_or_unreadable(tmp_path: Path, name
     await disk.aclose()
 
 
-async def test_when_the_swarm_named_the_roots_is_kept(tmp_path: Path) -> None:
+async def test_timestamp_of_the_trust_roots_is_persisted(tmp_path: Path) -> None:
     disk = opened(tmp_path)
     told = attrs.evolve(ONE, as_of=(1_795_370_897.25, 12))
     disk.certificates.put(told)
@@ -211,7 +213,7 @@ async def test_a_record_of_a_backup_becomes_files(tmp_path: Path, record: bytes)
     await disk.aclose()
 
 
-async def test_in_memory() -> None:
+async def test_memory_store_saves_and_clears_credentials() -> None:
     disk = Disk(MemoryDirectory().open())
     disk.certificates.put(ONE)
     await disk.certificates.save(OTHER)

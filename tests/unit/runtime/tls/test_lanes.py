@@ -1,4 +1,4 @@
-"""What leaves first: however much waits, a heartbeat waits for the fragment that is under way."""
+"""Send priorities: a heartbeat waits only for the fragment that is being sent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyswarm.runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
 
 
 @pytest.mark.parametrize("busy", [Lane.BULK, Lane.COMMON, Lane.LOG])
-def test_a_heartbeat_goes_next(busy: Lane) -> None:
+def test_heartbeat_overtakes_queued_bulk_data(busy: Lane) -> None:
     queue = SendQueue()
     assert queue.put(busy, b"x" * MESSAGE_BYTES_MAX)
     reader = FrameReader()
@@ -26,7 +26,7 @@ def test_a_heartbeat_goes_next(busy: Lane) -> None:
         assert reader.feed(queue.next_fragment()) == [b"beat %d" % number]
 
 
-def test_what_waits_is_bounded_and_what_is_under_way_goes_on() -> None:
+def test_send_queue_is_bounded_but_has_room_for_heartbeats() -> None:
     """A peer that takes nothing costs so much memory; a heartbeat has room all the same."""
     queue = SendQueue()
     taken = 0

@@ -95,14 +95,14 @@ async def test_a_demoted_node_shows_its_certificate_as_a_worker() -> None:
         assert member.store.load() == member.door.credentials
 
 
-async def test_one_that_got_a_seat_meanwhile_does_not() -> None:
+async def test_node_promoted_again_does_not_adopt_a_worker_certificate() -> None:
     """Promoted again before it was answered, it votes already: as a worker nobody would hear that,
     and with the leader gone nobody could give it another certificate."""
     async with meeting() as (signer, member):
         await refused(signer, member, Role.WORKER, "became a Raft member", seat=SEAT)
 
 
-async def test_the_certificate_of_a_manager_is_right_with_a_seat_and_without() -> None:
+async def test_manager_certificate_is_adopted_with_or_without_raft_membership() -> None:
     """It is asked for before the seat comes."""
     async with meeting() as (signer, member):
         former = member.door.credentials
@@ -114,7 +114,7 @@ async def test_the_certificate_of_a_manager_is_right_with_a_seat_and_without() -
             former = member.door.credentials
 
 
-async def test_a_certificate_of_a_root_that_it_does_not_know_yet_waits() -> None:
+async def test_certificate_from_an_unknown_root_waits_until_the_root_is_trusted() -> None:
     """Whoever shows it is not waited for any more: the former root could be dropped, and the node
     would know nobody's."""
     coming = RootCA.create(NOW)
@@ -126,7 +126,7 @@ async def test_a_certificate_of_a_root_that_it_does_not_know_yet_waits() -> None
         assert member.door.credentials.issuer == coming.issuer
 
 
-async def test_what_was_known_before_a_restart_is_not_forgotten_for_older_roots() -> None:
+async def test_older_roots_do_not_replace_newer_ones_after_a_restart() -> None:
     """The leader that a node finds first may have been deposed, and not know it."""
     coming = RootCA.create(NOW).cert_pem
     async with meeting() as (_, member):
@@ -141,7 +141,7 @@ async def test_what_was_known_before_a_restart_is_not_forgotten_for_older_roots(
         assert kept.trust == member.door.credentials.trust == newer
 
 
-async def test_a_certificate_is_of_its_time() -> None:
+async def test_roots_older_than_the_certificate_are_ignored() -> None:
     """Roots that were told before it was signed are older than it."""
     async with meeting() as (signer, member):
         await renewed(signer, member, Role.WORKER, as_of=(20.0, 9))

@@ -1,4 +1,4 @@
-"""Disks that were put back to an older copy of themselves, and those that were not."""
+"""Detecting a disk that was restored to an older copy, without false alarms."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def put_back(cluster: LocalRaft, id: int) -> None:
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
-def test_an_older_copy_is_found_out_before_it_votes(changes_leader: bool) -> None:
+def test_rolled_back_disk_is_detected_before_it_votes(changes_leader: bool) -> None:
     cluster = group()
     put_back(cluster, 3)
     if changes_leader:  # nobody leads who knows what it has acknowledged
@@ -55,7 +55,7 @@ def test_an_older_copy_is_found_out_before_it_votes(changes_leader: bool) -> Non
     assert not [one for one in cluster.messages if isinstance(one, VoteReply)], "nothing more"
 
 
-def test_those_who_know_may_have_restarted_since() -> None:
+def test_rollback_is_detected_even_after_the_peers_restart() -> None:
     cluster = group()
     put_back(cluster, 3)
     for id in (1, 2):
@@ -66,7 +66,7 @@ def test_those_who_know_may_have_restarted_since() -> None:
     assert [cluster[id].forgot for id in (1, 2, 3)] == [False, False, True]
 
 
-def test_a_log_that_lacks_what_was_acknowledged_is_found_whenever_it_was_copied() -> None:
+def test_log_missing_acknowledged_entries_is_detected() -> None:
     """A copy of a running member's disk is of its last start."""
     cluster = group()
     copy = cluster.nodes[3].disk.copy()
@@ -79,7 +79,7 @@ def test_a_log_that_lacks_what_was_acknowledged_is_found_whenever_it_was_copied(
 
 
 @pytest.mark.parametrize("keeps_writes", [False, True])
-def test_a_crash_is_no_loss(keeps_writes: bool) -> None:
+def test_crash_is_not_mistaken_for_a_rollback(keeps_writes: bool) -> None:
     """What was not yet synced was not promised; neither while the log is compacted."""
     cluster = group()
     for life in range(6):
@@ -98,7 +98,7 @@ def test_a_crash_is_no_loss(keeps_writes: bool) -> None:
     assert cluster.nodes[3].commands[-1] == b"5"
 
 
-def test_what_was_said_to_an_earlier_life_means_nothing() -> None:
+def test_message_from_before_a_restart_does_not_signal_a_rollback() -> None:
     cluster = group()
     late = [Started(1, 3, 0, EPOCH, 1, 12345)]
     cluster.crash(3)
@@ -109,7 +109,7 @@ def test_what_was_said_to_an_earlier_life_means_nothing() -> None:
     assert not cluster[3].forgot
 
 
-def test_a_group_that_is_put_back_together_goes_on() -> None:
+def test_group_restored_as_a_whole_keeps_working() -> None:
     cluster = group()
     copies = {}
     for id in (1, 2, 3):
@@ -127,7 +127,7 @@ def test_a_group_that_is_put_back_together_goes_on() -> None:
     assert not any(cluster[id].forgot for id in (1, 2, 3))
 
 
-def test_a_disk_without_a_count_is_not_told_of() -> None:
+def test_disk_without_a_start_count_is_not_reported_as_rolled_back() -> None:
     """Of a version that did not count, or a storage that keeps term, vote and epoch alone."""
     cluster = group()
     for _ in range(3):
@@ -139,7 +139,7 @@ def test_a_disk_without_a_count_is_not_told_of() -> None:
         assert not cluster[3].forgot
 
 
-def test_who_waits_to_be_let_in_writes_nothing() -> None:
+def test_member_waiting_to_join_writes_nothing() -> None:
     """So it may still be given another epoch."""
     replica = Replica(RaftConfig(id=4), Rng(1), hard_state=HardState(epoch=5), counts_starts=True)
     for _ in range(50):
@@ -151,7 +151,7 @@ def test_who_waits_to_be_let_in_writes_nothing() -> None:
     assert ready.hard_state == HardState(2, None, 5, Starts(1))
 
 
-def test_an_older_member_refuses_the_news_of_a_start_and_goes_on() -> None:
+def test_older_member_ignores_the_started_message() -> None:
     """It reads a pre-vote that the leader has asked for, of which there is none."""
     told = encode(Started(1, 3, 0, EPOCH, 4, 2**62))
     assert decode(told) == Started(1, 3, 0, EPOCH, 4, 2**62)
@@ -163,7 +163,7 @@ def test_an_older_member_refuses_the_news_of_a_start_and_goes_on() -> None:
     assert cluster[3].role is Role.FOLLOWER
 
 
-def test_an_answer_says_which_start_it_means() -> None:
+def test_reply_about_an_earlier_start_does_not_signal_a_rollback() -> None:
     cluster = group()
     cluster[3].step(StartReply(3, 1, 0, EPOCH, 12345, False))
     assert not cluster[3].forgot

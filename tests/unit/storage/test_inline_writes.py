@@ -1,4 +1,4 @@
-"""Small batches of a quick disk are written on the loop itself; all others by the disk's thread."""
+"""Small batches on a fast disk are written on the event loop, all others on the disk thread."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Desk:
         return [one.index for one in found.entries]
 
 
-def test_a_quick_disk_is_waited_for(tmp_path) -> None:
+def test_fast_disk_is_written_inline(tmp_path) -> None:
     desk = Desk(tmp_path).quick()
     assert desk.put(batch(entry(1), term=2))
     desk.disk.estimate.expected = 0.0
@@ -82,7 +82,7 @@ def test_a_quick_disk_is_waited_for(tmp_path) -> None:
     assert desk.indexes() == [1, 2, 3]
 
 
-def test_a_disk_is_slow_until_it_has_shown_otherwise(tmp_path) -> None:
+def test_disk_is_assumed_slow_until_measured(tmp_path) -> None:
     desk = Desk(tmp_path)
     assert not desk.put(batch(term=1))
     desk.disk.estimate.expected = 2 * HERE_SECONDS
@@ -90,7 +90,7 @@ def test_a_disk_is_slow_until_it_has_shown_otherwise(tmp_path) -> None:
     assert desk.indexes() == [1]
 
 
-def test_nobody_is_overtaken(tmp_path) -> None:
+def test_inline_write_does_not_overtake_queued_writes(tmp_path) -> None:
     """What was handed to the thread comes first, and so the rest goes there as well."""
     desk = Desk(tmp_path).quick()
     gate, order = threading.Event(), []
@@ -131,7 +131,7 @@ def test_answers_come_in_order(tmp_path) -> None:
     ],
     ids=["many entries", "many bytes", "a snapshot"],
 )
-def test_what_is_not_small_goes_to_the_thread(tmp_path, item) -> None:
+def test_large_writes_go_to_the_thread(tmp_path, item) -> None:
     desk = Desk(tmp_path).quick()
     assert not desk.put(item)
     desk.disk.close()
@@ -145,7 +145,7 @@ def test_the_thread_makes_a_new_segment(tmp_path) -> None:
     assert desk.indexes() == [1, 2]
 
 
-def test_a_full_disk_refuses_here_as_there(tmp_path) -> None:
+def test_full_disk_fails_inline_writes_like_threaded_ones(tmp_path) -> None:
     class Full(SystemFiles):
         full = False
 
@@ -166,7 +166,7 @@ def test_a_full_disk_refuses_here_as_there(tmp_path) -> None:
     assert desk.indexes() == [1]
 
 
-def test_the_pace_follows_the_disk() -> None:
+def test_speed_estimate_follows_the_disk() -> None:
     estimate = SyncEstimate()
     assert not estimate.is_quick(0.0)
     for _ in range(20):
@@ -180,7 +180,7 @@ def test_the_pace_follows_the_disk() -> None:
     assert estimate.is_quick(0.0)
 
 
-def test_a_thread_that_waits_for_the_lock_tells_little() -> None:
+def test_thread_timings_inflated_by_lock_waits_are_discounted() -> None:
     estimate = SyncEstimate()
     for _ in range(10):
         for seconds in (0.005, 0.004, 0.0002, 0.007):
@@ -191,7 +191,7 @@ def test_a_thread_that_waits_for_the_lock_tells_little() -> None:
     assert not estimate.is_quick(0.0)
 
 
-def test_a_stall_that_the_loop_felt_is_the_last_for_a_while() -> None:
+def test_inline_stall_suspends_inline_writes_for_a_while() -> None:
     estimate = SyncEstimate()
     estimate.expected = 0.0
     estimate.felt(STALL_SECONDS / 2, 100.0)
@@ -228,7 +228,7 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
     assert desk.indexes() == [1]
 
 
-def test_waits_for_a_core_are_counted_where_the_kernel_tells(monkeypatch) -> None:
+def test_cpu_wait_time_is_read_where_the_kernel_reports_it(monkeypatch) -> None:
     waits = RunQueueWait()
     before = waits.seconds()
     time.sleep(0.001)
@@ -249,7 +249,7 @@ def interruptible() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_ctrl_c_is_no_fault_of_the_disk(tmp_path) -> None:
+def test_keyboard_interrupt_is_not_treated_as_a_disk_failure(tmp_path) -> None:
     """It comes once the write is done, and the storage takes the next one."""
 
     class Interrupted(SystemFiles):
@@ -277,7 +277,7 @@ def test_ctrl_c_is_no_fault_of_the_disk(tmp_path) -> None:
     assert desk.indexes() == [1, 2]
 
 
-def test_small_writes_fill_the_blocks_ahead_of_them_seldom(tmp_path) -> None:
+def test_small_writes_rarely_preallocate_blocks(tmp_path) -> None:
     ends = []
 
     class Watched(SystemFiles):

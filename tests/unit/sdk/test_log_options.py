@@ -1,4 +1,4 @@
-"""What can be said about the lines of a log."""
+"""Options for querying and formatting log lines."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ NOW = 1_763_845_200.0  # 2025-11-22T21:00:00Z
         ({"stderr": False}, LogQuery("t", stderr=False)),
     ],
 )
-def test_queries(options: dict[str, Any], expected: LogQuery) -> None:
+def test_log_options_become_a_query(options: dict[str, Any], expected: LogQuery) -> None:
     assert log_query("t", now=NOW, **options) == expected
 
 
@@ -48,12 +48,12 @@ def test_queries(options: dict[str, Any], expected: LogQuery) -> None:
         {"since": None},
     ],
 )
-def test_refused(options: dict[str, Any]) -> None:
+def test_invalid_log_options_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument):
         log_query("t", now=NOW, **options)
 
 
-def test_lines_as_text() -> None:
+def test_log_lines_are_formatted_with_timestamps_and_details() -> None:
     def line(**shown: bool) -> str:
         return str(TaskLine("t1", "web.1.t1", "n1", "stdout", NOW + 0.5, b"hello", "s1", **shown))
 

@@ -1,4 +1,4 @@
-"""In what order a member does what a leader's append asks of it: the leader waits for one part."""
+"""A follower writes and acknowledges an append before it applies the entries."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_a_follower_writes_then_acknowledges_then_applies() -> None:
 
 
 @pytest.mark.parametrize("timeout", [-1.0, nan])
-async def test_what_is_no_timeout_is_refused(timeout: float) -> None:
+async def test_invalid_timeout_is_rejected(timeout: float) -> None:
     story = Story()
     async with run_raft(
         RaftNode(story, QuickDisk(story), Wire(story), id=1, founders=FOUNDERS)

@@ -1,4 +1,4 @@
-"""A text read from a file ends with a newline; tokens, keys, addresses and names go on without."""
+"""Tokens, keys, addresses and names that were read from files may end with a newline."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def from_file(text: str) -> str:
     return f" {text}\r\n"
 
 
-async def test_joining() -> None:
+async def test_init_and_join_arguments_may_end_with_a_newline() -> None:
     network = TlsNetwork()
     async with Cluster.init(
         network=network,
@@ -45,7 +45,7 @@ async def test_joining() -> None:
             assert not second.is_manager
 
 
-async def test_unlocking(tmp_path: Path) -> None:
+async def test_unlock_key_may_end_with_a_newline(tmp_path: Path) -> None:
     async with Cluster.init(state_dir=tmp_path / "a", autolock=True, executor=executor()) as one:
         key = from_file(await one.unlock_key())
         await one.backup(tmp_path / "backup")
@@ -61,7 +61,7 @@ async def test_unlocking(tmp_path: Path) -> None:
         assert restored.addr == "there"
 
 
-async def test_names_of_objects() -> None:
+async def test_object_names_may_end_with_a_newline() -> None:
     async with Cluster.init(executor=executor()) as cluster:
         await cluster.secrets.create(from_file("key"), from_file("payload"))
         await cluster.networks.create(from_file("front"))
@@ -82,7 +82,7 @@ async def test_names_of_objects() -> None:
         assert made.spec.task.container.image == "reader" and not made.spec.task.networks
 
 
-async def test_a_daemon(tmp_path: Path) -> None:
+async def test_daemon_arguments_may_end_with_a_newline(tmp_path: Path) -> None:
     control = tmp_path / "control.sock"
     config = HostConfig(state_dir=tmp_path, executor=executor, name=from_file("one"))
     async with (
@@ -97,7 +97,7 @@ async def test_a_daemon(tmp_path: Path) -> None:
         assert (await daemon.cluster.nodes.get(from_file("one"))).name == "one"
 
 
-def test_parts_used_alone() -> None:
+def test_standalone_components_accept_a_trailing_newline() -> None:
     token = JoinToken.generate(RootCA.create(0.0))
     assert JoinToken.parse(from_file(str(token))) == token
     assert parse_address(from_file("tcp://127.0.0.1:1")) == parse_address("tcp://127.0.0.1:1")

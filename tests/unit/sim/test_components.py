@@ -1,4 +1,4 @@
-"""The simulated network, disk and executor, and the world that moves them."""
+"""The simulated network, disk and executor, and the world that drives them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_slow_messages_are_overtaken() -> None:
     assert network.counts["slow"] > 10
 
 
-def test_loss_and_duplication_have_their_chances() -> None:
+def test_loss_and_duplication_follow_their_probabilities() -> None:
     network = SimulatedNetwork(NetworkFaults(loss=0.2, duplication=0.2), Rng(1))
     copies = [len(network.arrivals("a", "b", 0.0)) for _ in range(1000)]
     assert 120 < copies.count(0) < 280
@@ -41,7 +41,7 @@ def test_loss_and_duplication_have_their_chances() -> None:
     assert network.counts["duplicated"] == copies.count(2)
 
 
-def test_cuts_may_be_one_way() -> None:
+def test_partitions_may_be_one_way() -> None:
     network = SimulatedNetwork(NetworkFaults(), Rng(1))
     network.cut("a", "b")
     assert network.is_cut
@@ -104,7 +104,7 @@ def test_a_new_leader_overwrites_what_was_not_committed() -> None:
     assert disk.log(1).hard_state == HardState()
 
 
-def test_small_records() -> None:
+def test_node_record_and_tasks_are_saved_and_cleared() -> None:
     disk = SimulatedDisk(DiskFaults(), Rng(1))
     assert disk.record is None
     disk.save("x", b"1")
@@ -175,7 +175,7 @@ def test_tasks_fail_as_often_as_asked() -> None:
     assert killed.event.result == Exited(137)
 
 
-def test_nothing_is_known_of_a_task_that_never_ran() -> None:
+def test_waiting_for_a_task_that_never_ran_is_an_error() -> None:
     executor = SimulatedExecutor(ExecutorFaults(), Rng(1))
     assert perform(executor, Operation.WAIT, task("run")).error is not None
 

@@ -1,4 +1,4 @@
-"""Nodes that constraints cannot tell apart are asked once, and named ones looked up directly."""
+"""Equivalent nodes are checked once per constraint, and named nodes are looked up directly."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         ("node.ip==10.0.1.1", "n257", 2),
     ],
 )
-def test_how_many_nodes_a_new_constraint_looks_at(
+def test_new_constraint_is_evaluated_once_per_node_class(
     constraint: str, node: str, looked_at: int, asked: list[str]
 ) -> None:
     scheduler = Scheduler()
@@ -73,7 +73,7 @@ def test_how_many_nodes_a_new_constraint_looks_at(
     assert asked == []
 
 
-def test_classes_that_no_node_is_of_are_forgotten() -> None:
+def test_empty_node_classes_are_dropped() -> None:
     """A label that changes every minute must not fill the memory."""
     scheduler = Scheduler()
     (node, *others) = fleet(8, 1)

@@ -1,4 +1,4 @@
-"""Small state: in memory at once, on disk soon, a journal that does not grow for ever."""
+"""The state file: changes are visible at once and persisted soon, in a bounded journal."""
 
 from __future__ import annotations
 
@@ -72,14 +72,14 @@ def test_the_journal_is_written_anew_when_it_grows(tmp_path, monkeypatch) -> Non
     assert len(opened(tmp_path).names()) == 10
 
 
-def test_thousands_in_one_group(tmp_path) -> None:
+def test_thousands_of_changes_fit_in_one_group(tmp_path) -> None:
     state = opened(tmp_path)
     assert state.write([{f"tasks/{number:05}": bytes(1000)} for number in range(5000)]) is None
     state.close_blocking()
     assert len(opened(tmp_path).names("tasks/")) == 5000
 
 
-def test_in_order_comes_before_what_others_submit_afterwards(tmp_path) -> None:
+def test_ordered_write_is_not_overtaken_by_later_writes(tmp_path) -> None:
     """A busy disk, a log's batch, a record, another batch: nobody overtakes the record."""
 
     class Other:
@@ -99,7 +99,7 @@ def test_in_order_comes_before_what_others_submit_afterwards(tmp_path) -> None:
     assert order == [*range(50), "record", 50]
 
 
-def test_a_new_data_key(tmp_path) -> None:
+def test_state_is_readable_after_a_data_key_rotation(tmp_path) -> None:
     state = opened(tmp_path)
     assert state.write([{"a": b"1"}]) is None
     assert state.ring is not None
@@ -112,7 +112,7 @@ def test_a_new_data_key(tmp_path) -> None:
     assert opened(tmp_path).load("a") == b"1"
 
 
-async def test_memory_has_the_same_manners() -> None:
+async def test_memory_state_behaves_like_the_state_file() -> None:
     state = MemoryState()
     state.save("tasks/1", b"1")
     assert state.load("tasks/1") == b"1"
@@ -124,7 +124,7 @@ async def test_memory_has_the_same_manners() -> None:
     assert state.names() == ["tasks/1"]
 
 
-def test_entropy_is_asked_for_each_file(tmp_path) -> None:
+def test_each_file_gets_a_fresh_salt(tmp_path) -> None:
     """Two rewrites of the same content share no byte of ciphertext: a salt each."""
     ring = KeyRing.create(tmp_path / "keys", SystemFiles(), entropy=Rng(1).bytes)
     state = StateFile(tmp_path / "state", ring, DiskThread())

@@ -1,4 +1,4 @@
-"""Answers that nobody can use yet do not wake the loop."""
+"""Write results that are not needed yet wait to be polled instead of waking the event loop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every message × every role: who may say it is heard, whoever else is refused and counted."""
+"""Every message from every role: permitted senders are accepted, others rejected and counted."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ INSIDE = (Ping, RootRequest, FormOpen, FormQuestion)
 """Answered by the connection; nobody behind it hears of them."""
 
 
-def test_the_table_is_whole() -> None:
+def test_authorization_table_covers_every_message() -> None:
     """A new message is not heard from anybody before somebody wrote down here who may say it."""
     table = {
         **{type(one): wire.Sender.ANYONE for one in ANYONE},
@@ -123,7 +123,7 @@ def test_the_table_is_whole() -> None:
     ("role", "heard"),
     [(Role.WORKER, [*ANYONE, *MEMBERS]), (Role.MANAGER, EVERYTHING)],
 )
-async def test_what_a_member_may_say(role: Role, heard: list[Any]) -> None:
+async def test_member_may_send_only_the_messages_of_its_role(role: Role, heard: list[Any]) -> None:
     async with peers(Peer("a"), Peer("w", role)) as (a, member):
         for message in EVERYTHING:
             assert member.say(a, message)
@@ -137,7 +137,7 @@ async def test_what_a_member_may_say(role: Role, heard: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("role", list(Role))
-async def test_a_removed_node_may_say_nothing(role: Role) -> None:
+async def test_removed_node_may_send_no_message(role: Role) -> None:
     async with peers(Peer("a"), Peer("w", role)) as (a, member):
         assert member.say(a, Heartbeat("before"))
         await until(lambda: bool(a.heard))
@@ -164,7 +164,7 @@ async def test_without_a_certificate_one_may_only_ask_to_join() -> None:
         assert not a.door._members
 
 
-async def test_a_member_of_a_newer_version_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once at a level that is seen; what strangers say is not."""
     kind = wire.kind_of(Heartbeat).number
     told: list[tuple[str, str, dict[str, Any]]] = []

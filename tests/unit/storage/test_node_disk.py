@@ -1,4 +1,4 @@
-"""A node's disk in a directory: what it remembers, and the two orders it keeps."""
+"""A node's disk in a directory: what it persists, and the order of its writes."""
 
 from __future__ import annotations
 
@@ -70,13 +70,13 @@ def new_disk(path) -> Disk:
     return disk
 
 
-async def test_a_new_directory(tmp_path) -> None:
+async def test_new_directory_recovers_empty_state(tmp_path) -> None:
     disk, found = open_disk(tmp_path)
     assert (found.record, found.log, found.tasks, disk.notes) == (None, None, {}, ())
     await disk.aclose()
 
 
-async def test_a_manager_remembers(tmp_path) -> None:
+async def test_manager_recovers_its_record_snapshot_and_log(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2), ready(2, snap=snapshot(2)))
     await disk.aclose()
@@ -88,7 +88,7 @@ async def test_a_manager_remembers(tmp_path) -> None:
     await disk.aclose()
 
 
-async def test_a_seat_that_was_never_written_to_keeps_its_epoch(tmp_path) -> None:
+async def test_membership_without_writes_keeps_its_epoch(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await disk.aclose()
     disk, found = open_disk(tmp_path)
@@ -117,7 +117,7 @@ async def test_tasks_are_kept_sealed_and_forgotten(tmp_path) -> None:
     await disk.aclose()
 
 
-async def test_a_seat_given_up(tmp_path) -> None:
+async def test_new_membership_starts_a_fresh_log(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     disk.drop_log()
@@ -131,7 +131,7 @@ async def test_a_seat_given_up(tmp_path) -> None:
     await disk.aclose()
 
 
-async def test_a_log_left_over_does_not_count(tmp_path) -> None:
+async def test_leftover_log_is_ignored(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     disk.save(RECORD, attrs.evolve(ME, member_id=0).to_bytes())  # and the node dies here
@@ -146,7 +146,7 @@ async def test_a_log_left_over_does_not_count(tmp_path) -> None:
     await disk.aclose()
 
 
-async def test_state_that_is_missing(tmp_path) -> None:
+async def test_missing_state_file_is_reported(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     await disk.aclose()
@@ -156,7 +156,7 @@ async def test_state_that_is_missing(tmp_path) -> None:
     FileDirectory.open(tmp_path).close()
 
 
-async def test_who_cannot_read_a_record_holds_on_to_nothing(tmp_path) -> None:
+async def test_unreadable_record_releases_the_directory(tmp_path) -> None:
     disk = new_disk(tmp_path)
     disk.save("task/t1", b"\xc1")  # no MessagePack at all
     await disk.aclose()
@@ -178,7 +178,7 @@ async def test_a_log_that_is_missing_is_not_taken_for_one_that_was_never_written
 
 
 @pytest.mark.parametrize("name", ["keys", "state", "raft/manifest", "raft/0000000000000001.wal"])
-async def test_what_cannot_be_read_is_said(tmp_path, name) -> None:
+async def test_read_failure_names_the_file(tmp_path, name) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     await disk.aclose()
@@ -202,7 +202,7 @@ async def test_torn_ends_are_noted(tmp_path) -> None:
     await disk.aclose()
 
 
-async def test_the_log_of_another_node(tmp_path) -> None:
+async def test_log_of_another_node_is_rejected(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     disk.save(
@@ -214,7 +214,7 @@ async def test_the_log_of_another_node(tmp_path) -> None:
     FileDirectory.open(tmp_path).close()
 
 
-async def test_nothing_counts_behind_a_ready_that_was_refused(tmp_path, monkeypatch) -> None:
+async def test_writes_after_a_failed_ready_are_not_persisted(tmp_path, monkeypatch) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 2), term=2))
     files = disk.directory._files  # type: ignore[attr-defined]
@@ -269,7 +269,7 @@ async def test_the_log_waits_for_the_nodes_record(tmp_path, monkeypatch) -> None
     await disk.aclose()
 
 
-async def test_a_node_that_left_leaves_open_keys(tmp_path) -> None:
+async def test_node_that_left_leaves_its_keys_unlocked(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 2), term=2))
     assert await disk.wrap_keys(UnlockKey(b"k" * 32), 50) is True
