@@ -298,7 +298,7 @@ class Autoscaler(SyncProxy):
     def run(self) -> None:
         """Ask the rule repeatedly, until the service is removed."""
     def measure(self) -> Load:
-        """Measure the load for the rule. CPU use is known from the second time on."""
+        """Measure the load for the rule. CPU usage is available from the second measurement on."""
 
 class Singleton(SyncProxy):
     """This process's part in a singleton, from :meth:`Cluster.singleton`."""

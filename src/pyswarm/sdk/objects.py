@@ -250,7 +250,7 @@ class Objects(ApiObject, Generic[S]):
             if found.pending_delete or change[2:] != (found.spec.payload, found.spec.labels):
                 try:
                     return self._wrap(await self._requests._update(*change))
-                # Only for the update; from ``create``, it means that the owner is gone.
+                # NotFound from ``create`` is not caught: it means that the owner is gone.
                 except NotFound:
                     return await self.create(name, spec, labels=labels)
             return handle
