@@ -1,4 +1,4 @@
-"""What every test directory shares: async tests, the flag that rewrites golden files, profiles.
+"""Shared test setup: async tests, the flag that rewrites golden files, and profiles.
 
 An ``async def test_...`` runs under a trio loop of its own; one that hangs is cancelled after
 :data:`ASYNC_TEST_SECONDS_MAX`, so that the summary names it instead of the run never ending.

@@ -1,4 +1,4 @@
-"""The programs that README, docs and examples show: those of today, and those of released commits.
+"""Collects the programs in the README, docs and examples, current and released.
 
 Each runs as its reader would run it. ``run`` takes any of them; what a program expects around it (a
 daemon, other members) is told by its text, so that it holds for each release.

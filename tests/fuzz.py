@@ -1,4 +1,4 @@
-"""Fuzz parsers, led by what of the product each input reaches.
+"""Coverage-guided fuzzing of the parsers.
 
     PYTHONPATH=tests python -m fuzz [--seconds 600] [--seed 1] [NAME ...]
 

@@ -1,4 +1,4 @@
-"""Hosts for tests: network namespaces with a cable between them, which only root can make."""
+"""Simulated hosts for tests: connected network namespaces, which require root."""
 
 from __future__ import annotations
 

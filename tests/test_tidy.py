@@ -59,7 +59,7 @@ def pure_modules() -> Iterator[Module]:
 # -- imports ---------------------------------------------------------------------------------------
 
 
-def test_every_package_is_on_the_map() -> None:
+def test_every_package_has_an_import_rule() -> None:
     report(
         [name for name, module in modules().items() if module.unit not in import_rules.MAY_IMPORT]
     )
@@ -89,7 +89,7 @@ def why_refused(unit: str, found: Import) -> str | None:
     return None if allowed is None or known in allowed else f"not in the row of {unit}"
 
 
-def test_imports_follow_the_map() -> None:
+def test_imports_follow_the_import_rules() -> None:
     report(
         [
             f"{module.place(found.node)} imports {found.target}: {why}"
@@ -132,7 +132,7 @@ def test_every_module_is_used() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("unit", sorted({m.unit for m in modules().values()} - {"__main__"}))
-def test_importing_loads_no_more_than_it_says(unit: str) -> None:
+def test_importing_a_package_loads_no_banned_modules(unit: str) -> None:
     name = "pyswarm" if unit == "__init__" else f"pyswarm.{unit}"
     code = f"import sys, {name}; print(*sorted(m for m in sys.modules if '.' not in m))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
@@ -146,7 +146,7 @@ def test_importing_loads_no_more_than_it_says(unit: str) -> None:
 # -- what pure code must not do --------------------------------------------------------------------
 
 
-def test_pure_code_calls_nothing_that_reads_the_world() -> None:
+def test_pure_code_makes_no_io_clock_or_random_calls() -> None:
     found = []
     for module in pure_modules():
         excused = shadowed(module.tree)
@@ -179,7 +179,7 @@ def test_pure_code_depends_on_no_order_that_differs_between_processes() -> None:
 # -- docstrings and public names -------------------------------------------------------------------
 
 
-def test_every_module_opens_with_its_theory() -> None:
+def test_every_module_has_a_docstring() -> None:
     report([name for name, module in modules().items() if not ast.get_docstring(module.tree)])
 
 
@@ -268,7 +268,7 @@ def sample(text: str, unit: str = "raft") -> Module:
         ("import_module('pyswarm.runtime.driver')", True),
     ],
 )
-def test_the_map_refuses(text: str, refused: bool) -> None:
+def test_import_rules_reject_forbidden_imports(text: str, refused: bool) -> None:
     assert [why_refused("raft", found) is not None for found in imports(sample(text))] == [refused]
 
 
@@ -286,11 +286,11 @@ def test_the_map_refuses(text: str, refused: bool) -> None:
         ("def f(ids: list[str]):\n    for x in ids: ...", 0),
     ],
 )
-def test_a_loop_over_a_set_is_seen(text: str, count: int) -> None:
+def test_loop_over_a_set_is_detected(text: str, count: int) -> None:
     assert len(set(map(ast.unparse, loops_over_sets(sample(text))))) == count
 
 
-def test_an_order_by_identity_is_seen() -> None:
+def test_ordering_by_identity_is_detected() -> None:
     text = "sorted(xs, key=id); max(id(x) for x in xs); id(a) < id(b); known[id(a)] = min(xs)"
     assert len(list(ordered_by_identity(sample(text)))) == 3
 
@@ -314,7 +314,7 @@ def requirements(lines: list[str]) -> dict[str, SpecifierSet]:
     return {canonicalize_name(one.name): one.specifier for one in found}
 
 
-def test_constraints_hold_a_version_of_all_that_the_checks_install() -> None:
+def test_constraints_pin_every_ci_requirement() -> None:
     """docs/contributing.md says how to renew them."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     lines = [*project["dependencies"], *(ROOT / ".ci/requirements.txt").read_text().splitlines()]
@@ -350,7 +350,7 @@ def test_a_command_names_its_missing_packages_in_one_line(
 
 
 @pytest.mark.parametrize("name", ["pyswarm", "pyswarm.model"])
-def test_whoever_asks_for_help_on_a_public_class_gets_some(name: str) -> None:
+def test_public_classes_and_their_members_have_docstrings(name: str) -> None:
     package = import_module(name)
     classes = {n: c for n in package.__all__ if isinstance(c := getattr(package, n), type)}
     report([f"{name}.{n} has no docstring" for n, c in classes.items() if not vars(c)["__doc__"]])

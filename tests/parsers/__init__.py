@@ -1,4 +1,4 @@
-"""Parsers of what comes from outside: spoiled inputs, and much larger ones than usual.
+"""Tests the parsers of external input with corrupted and very large inputs.
 
 ``python -m fuzz`` fuzzes them for long.
 """

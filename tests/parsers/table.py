@@ -1,4 +1,4 @@
-"""Every parser of what comes from outside, with inputs that it reads, of any size.
+"""Every parser of external input, with valid inputs of any size.
 
 ``right`` are inputs to be spoiled: noise alone would hardly get past the first check. ``many(n)``
 is an input with ``n`` parts, for ``benchmarks/parser_growth.py``.

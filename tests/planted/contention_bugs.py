@@ -1,4 +1,4 @@
-"""Bugs in the rules for contested room, which histories of ``workload="contention"`` must find.
+"""Bugs in the rules for contended capacity, which ``workload="contention"`` must find.
 
 Bugs that need a rare situation are planted in ``tests/sim/test_contention_rules.py``.
 """

@@ -220,7 +220,7 @@ class Line:
 
 @settings(max_examples=300)
 @given(seed=st.integers(0, 2**32))
-def test_states_only_grow_and_every_report_arrives(seed: int) -> None:
+def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:
     line = Line(seed)
     for _ in range(STEPS_WILD):
         line.wild()

@@ -248,7 +248,7 @@ def read(body: Any) -> ServiceSpec:
 
 @given(services)
 @settings(max_examples=120, deadline=None)
-def test_a_service_survives_its_way_through_json(spec: ServiceSpec) -> None:
+def test_service_spec_round_trips_through_json(spec: ServiceSpec) -> None:
     shown = json.loads(fragment(show_service_spec(spec)))
     assert read(shown) == spec
     assert json.loads(fragment(show_service_spec(read(shown)))) == shown

@@ -1,4 +1,4 @@
-"""Foreign bytes never break the authority: they are refused, in the tree of errors."""
+"""The certificate authority rejects arbitrary bytes with typed errors."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ changes = st.lists(st.tuples(st.integers(0, 2000), st.integers(0, 255)), min_siz
 
 @given(changes)
 @settings(max_examples=300, deadline=None)
-def test_an_altered_certificate_is_refused_or_the_same(changed: list[tuple[int, int]]) -> None:
+def test_altered_certificate_is_rejected_or_equivalent(changed: list[tuple[int, int]]) -> None:
     altered = rewritten(CHAIN, changed)
     try:
         certificate = ROOT.verify(altered, NOW)
@@ -74,7 +74,7 @@ def test_an_altered_request_or_root_is_refused(changed: list[tuple[int, int]]) -
 
 @given(st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
-def test_noise_is_refused(noise: bytes) -> None:
+def test_random_bytes_are_rejected(noise: bytes) -> None:
     wrapped = b"-----BEGIN CERTIFICATE-----\n" + b64encode(noise) + b"\n-----END CERTIFICATE-----\n"
     for pem in (noise, wrapped):
         for attempt in (NodeCertificate.parse, RootCA.load):
@@ -86,7 +86,7 @@ def test_noise_is_refused(noise: bytes) -> None:
 
 
 @given(st.integers(0, 2**256 - 1), st.binary(min_size=16, max_size=16), st.booleans())
-def test_tokens_come_back_as_they_were(digest: int, secret: bytes, fips: bool) -> None:
+def test_join_tokens_round_trip(digest: int, secret: bytes, fips: bool) -> None:
     class Root:
         pass
 
@@ -106,6 +106,6 @@ def test_tokens_come_back_as_they_were(digest: int, secret: bytes, fips: bool) -
         max_size=6,
     ).map("-".join)
 )
-def test_any_text_is_a_token_or_refused(text: str) -> None:
+def test_any_string_parses_as_a_token_or_is_rejected(text: str) -> None:
     with suppress(InvalidJoinToken):
         assert str(JoinToken.parse(text)) == text

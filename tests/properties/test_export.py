@@ -1,4 +1,4 @@
-"""Any service becomes a stack file that can be read; what it loses there is told."""
+"""Any service exports to a readable stack file, and lost settings are reported."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pyswarm.model.differences import differences
 
 @given(services)
 @pytest.mark.long
-def test_what_a_file_cannot_say_is_told(spec: ServiceSpec) -> None:
+def test_export_reports_settings_that_a_stack_file_cannot_express(spec: ServiceSpec) -> None:
     container = spec.task.container
     assert container is not None
     task = attrs.evolve(spec.task, container=attrs.evolve(container, image="acme/web:1"))

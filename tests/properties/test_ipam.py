@@ -1,4 +1,4 @@
-"""The allocators against models that do the same in the plainest way."""
+"""The allocators behave like simple reference models."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ spans = st.tuples(st.integers(0, 40), st.integers(0, 12)).map(lambda p: (p[0], p
 
 @given(st.lists(st.tuples(st.booleans(), spans), max_size=30), spans)
 @settings(max_examples=200)
-def test_ranges_are_a_set(
+def test_ranges_behave_like_a_set(
     changes: list[tuple[bool, tuple[int, int]]], asked: tuple[int, int]
 ) -> None:
     ranges, model = Ranges(), set()
@@ -71,7 +71,9 @@ class PlainSerial:
     data=st.data(),
 )
 @settings(max_examples=60, deadline=None)
-def test_serial_is_a_walk(low: int, width: int, busy: int, data: st.DataObject) -> None:
+def test_serial_allocator_matches_a_linear_scan(
+    low: int, width: int, busy: int, data: st.DataObject
+) -> None:
     journal = Journal()
     serial, model = Serial(low, low + width, journal), PlainSerial(low, low + width)
     for _ in range(min(busy, width)):
@@ -191,7 +193,7 @@ def test_pools_try_every_block(pools: list[str], size: int, data: st.DataObject)
     lives=st.lists(st.tuples(st.integers(0, 3), st.integers(0, 63)), max_size=80),
 )
 @settings(max_examples=100, deadline=None)
-def test_no_two_holders_of_an_address_and_all_come_back(
+def test_addresses_are_never_shared_and_all_are_reusable(
     prefix: int, lives: list[tuple[int, int]]
 ) -> None:
     subnet = Subnet(f"10.9.8.0/{prefix}")
@@ -232,7 +234,7 @@ def test_no_two_holders_of_an_address_and_all_come_back(
     )
 )
 @settings(max_examples=100, deadline=None)
-def test_ports_have_one_holder(lives: list[tuple[str, str, int, str]]) -> None:
+def test_ports_are_never_allocated_twice(lives: list[tuple[str, str, int, str]]) -> None:
     ports = PortAllocator()
     held: dict[tuple[str, int], Holder] = {}
     for action, protocol, port, name in lives:

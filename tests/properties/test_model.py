@@ -1,4 +1,4 @@
-"""Every class of the model, filled with anything its types allow, survives each of its forms."""
+"""Every model class, with any values that its types allow, round-trips in every encoding."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ CLASSES: list[Any] = [*KINDS.values(), Request, session.Assignments, session.Rep
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 @settings(max_examples=15, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_forms(cls: Any, data: st.DataObject) -> None:
+def test_model_values_round_trip_through_every_encoding(cls: Any, data: st.DataObject) -> None:
     value = data.draw(_values(cls))
     packed = msgpack.unpackb(msgpack.packb(encode(value)), strict_map_key=False)
     assert decode(cls, packed) == value
@@ -96,7 +96,7 @@ def test_forms(cls: Any, data: st.DataObject) -> None:
 
 @settings(max_examples=40, suppress_health_check=list(HealthCheck))
 @given(_values(Task), _values(Task))
-def test_a_difference_makes_the_one_into_the_other(old: Task, new: Task) -> None:
+def test_applying_a_diff_turns_the_old_value_into_the_new(old: Task, new: Task) -> None:
     packed = msgpack.unpackb(msgpack.packb(differ_of(Task)(old, new)), strict_map_key=False)
     patched = patch(old, packed)
     patched.__class__ = Task
@@ -121,7 +121,7 @@ def test_any_json_is_read_or_refused(data: Any) -> None:
 
 
 @given(st.text(alphabet="0123456789.-:/@ abcghikmnpstuµGM", max_size=12))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_any_string_is_parsed_or_rejected(text: str) -> None:
     for read in (parse_duration, parse_bytes, parse_ports, lambda t: validate_name("service", t)):
         try:
             read(text)

@@ -1,4 +1,4 @@
-"""Whatever happened before, a node's rules for its networks follow from the state that there is."""
+"""A node's overlay network rules depend only on the current state, not on its history."""
 
 from __future__ import annotations
 
@@ -192,7 +192,7 @@ def step(leader: Leader, what: str, *said: Any) -> None:
     ]
 )
 @given(st.lists(steps, max_size=20))
-def test_rules_follow_from_the_state_alone(history: list[Any]) -> None:
+def test_overlay_rules_depend_only_on_the_current_state(history: list[Any]) -> None:
     leader = Leader()
     for one in history:
         step(leader, *one)

@@ -1,4 +1,4 @@
-"""Every parser of what comes from outside reads it, or refuses it by its own error.
+"""Every parser of external input accepts it or rejects it with its own error.
 
 Hypothesis spoils right inputs: noise alone would hardly get past the first check. For long runs:
 ``PYTHONPATH=tests python -m fuzz``.
@@ -38,7 +38,7 @@ def spoiled(right: bytes, edits: list[tuple[int, int, bytes]]) -> bytes:
 @pytest.mark.parametrize("name", PARSERS)
 @settings(max_examples=60)
 @given(st.data())
-def test_a_spoiled_input_is_read_or_refused(name: str, data: st.DataObject) -> None:
+def test_corrupted_input_is_parsed_or_rejected(name: str, data: st.DataObject) -> None:
     parser = PARSERS[name]
     given_ = spoiled(data.draw(st.sampled_from(parser.right)), data.draw(EDITS))
     try:
@@ -48,7 +48,7 @@ def test_a_spoiled_input_is_read_or_refused(name: str, data: st.DataObject) -> N
 
 
 @pytest.mark.parametrize("name", PARSERS)
-def test_right_inputs_are_read(name: str) -> None:
+def test_valid_inputs_are_parsed(name: str) -> None:
     """Otherwise the spoiled ones would all fail at the first check."""
     parser = PARSERS[name]
     good = 0

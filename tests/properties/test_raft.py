@@ -220,7 +220,7 @@ def log_of(terms: list[int], sizes: list[int] | None = None) -> RaftLog:
 
 
 @given(terms_strategy, st.integers(0, 40), st.integers(0, 7))
-def test_last_with_term_is_what_a_scan_finds(terms: list[int], index: int, term: int) -> None:
+def test_last_with_term_matches_a_linear_scan(terms: list[int], index: int, term: int) -> None:
     position = min(index, len(terms))
     while position > 0 and terms[position - 1] > term:
         position -= 1
@@ -284,7 +284,7 @@ values = st.recursive(
 
 
 @given(st.integers(0, 13), st.lists(values, max_size=13))
-def test_well_formed_nonsense_is_refused(code: int, fields: list[object]) -> None:
+def test_well_formed_but_invalid_messages_are_rejected(code: int, fields: list[object]) -> None:
     try:
         data = msgpack.packb([1, code, *fields])
     except (OverflowError, ValueError):

@@ -1,4 +1,4 @@
-"""The scheduler against one that is obviously right, after any sequence of changes."""
+"""The scheduler matches a simple reference implementation after any sequence of changes."""
 
 from __future__ import annotations
 
@@ -285,7 +285,7 @@ def steps(world: World) -> Iterator[None]:
 
 @settings(max_examples=100)
 @given(st.data())
-def test_decides_as_the_reference_after_any_changes(data: st.DataObject) -> None:
+def test_scheduler_matches_the_reference_after_any_changes(data: st.DataObject) -> None:
     world = World(data.draw)
     for _ in steps(world):
         world.decide()
@@ -304,7 +304,7 @@ def test_a_loaded_scheduler_decides_as_the_reference(data: st.DataObject) -> Non
 @pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())
-def test_decides_as_the_reference_when_it_forgets_early(data: st.DataObject) -> None:
+def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -> None:
     """With the limits set so low that every structure is used, evicted and filled anew."""
     with (
         mock.patch.object(placement_module, "SKIPPED_MAX", 0),
@@ -344,7 +344,7 @@ def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> No
 
 @settings(max_examples=30)
 @given(st.data(), st.integers(1, 3))
-def test_in_small_bites_nothing_is_lost(data: st.DataObject, limit: int) -> None:
+def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -> None:
     """A turn has room for some decisions only; the rest stays due and nothing is lost."""
     world = World(data.draw)
     for _ in steps(world):
@@ -605,7 +605,7 @@ class Packing(World):
 
 @settings(max_examples=50)
 @given(st.data(), st.sampled_from([64, 0]))
-def test_packing_in_order_is_packing_by_looking_at_all(data: st.DataObject, slack: int) -> None:
+def test_ordered_packing_matches_an_exhaustive_search(data: st.DataObject, slack: int) -> None:
     strategy_module = importlib.import_module("pyswarm.scheduler.strategy")
     with (
         mock.patch.object(strategy_module, "SLACK", slack),

@@ -1,4 +1,4 @@
-"""The store against a naive model: dicts that are copied where the store is clever.
+"""The store behaves like a naive model that copies dicts.
 
 A history is a list of small numbers, read as operations on one open transaction: writes,
 savepoints, roll-backs, questions, and commits. Every commit is installed on a leader and applied
@@ -319,7 +319,7 @@ def check_questions(reader: Reader, naive: Naive) -> None:
 
 @settings(max_examples=120)
 @given(st.lists(st.tuples(st.integers(0, 14), st.integers(0, 200)), min_size=40, max_size=80))
-def test_store_is_the_naive_model(history: list[tuple[int, int]]) -> None:
+def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:
     world = _World()
     for op, pick in history:
         world.step(op, pick)
@@ -331,7 +331,7 @@ def test_store_is_the_naive_model(history: list[tuple[int, int]]) -> None:
     st.lists(st.tuples(st.integers(0, 8), st.integers(0, 200)), min_size=10, max_size=20),
     st.lists(st.tuples(st.integers(0, 11), st.integers(0, 200)), min_size=20, max_size=40),
 )
-def test_rolled_back_writes_never_were(
+def test_rolled_back_writes_leave_no_trace(
     settled: list[tuple[int, int]], refused: list[tuple[int, int]]
 ) -> None:
     """The log form after a roll-back is the one without the writes, byte for byte."""
@@ -382,7 +382,9 @@ def test_watches_resume_whole_or_not_at_all(
 @settings(max_examples=200)
 @given(st.binary(max_size=60), st.integers(0, 400), st.booleans())
 @example(b"\xd1", 359, False)  # an id becomes a number
-def test_garbage_is_refused_by_type(noise: bytes, place: int, header: bool) -> None:
+def test_corrupt_entries_and_snapshots_raise_typed_errors(
+    noise: bytes, place: int, header: bool
+) -> None:
     """Random bytes, and an entry or a snapshot damaged somewhere: an error of the tree or none."""
     world = _World()
     for pick in range(0, 80, 4):

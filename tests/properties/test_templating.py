@@ -98,13 +98,13 @@ def outcome(text: str) -> str:
 @example("{{.A.L.secret}}")
 @example("{{.A.L.hidden.secret}}")
 @given(SOUP)
-def test_any_words(text: str) -> None:
+def test_arbitrary_template_words_leak_nothing(text: str) -> None:
     assert CANARY not in outcome(text)
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.text(alphabet="{}-/*.$()|:=\"'`\\n 0xaif,é\n", max_size=40))
-def test_any_characters(text: str) -> None:
+def test_arbitrary_characters_do_not_crash_the_engine(text: str) -> None:
     outcome("{{" + text)
     outcome("{{" + text + "}}")
 
@@ -112,13 +112,13 @@ def test_any_characters(text: str) -> None:
 @settings(max_examples=100, deadline=None)
 @given(templates())
 @pytest.mark.long
-def test_what_can_mostly_be_read(text: str) -> None:
+def test_mostly_valid_templates_expand_deterministically(text: str) -> None:
     assert outcome(text) == outcome(text)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.text(max_size=40))
-def test_text_in_a_raw_string_comes_out_as_it_is(text: str) -> None:
+def test_raw_strings_are_output_verbatim(text: str) -> None:
     plain = text.replace("`", "")
     assert expand(f"{{{{`{plain}`}}}}", {}) == plain
     assert expand(plain.replace("{", "("), {}) == plain.replace("{", "(")

@@ -1,4 +1,4 @@
-"""Whatever nodes say survives the wire; whatever is no message is refused by a typed error."""
+"""Messages between nodes round-trip, and invalid data is rejected with a typed error."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ MESSAGES = st.one_of(
 
 @settings(max_examples=150, deadline=None)
 @given(MESSAGES)
-def test_a_message_arrives_as_it_was(message: Any) -> None:
+def test_messages_round_trip(message: Any) -> None:
     kind, found = wire.decode(wire.encode(message))
     assert kind.cls is type(message)
     assert found == message
@@ -156,7 +156,7 @@ def test_a_message_with_a_flipped_byte_is_a_message_or_refused(message: Any, dat
         pass
 
 
-def test_another_version_is_refused_by_name() -> None:
+def test_unknown_protocol_version_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="version 9"):
         wire.decode(msgpack.packb((9, 13, {})))
 
@@ -166,7 +166,9 @@ def test_another_version_is_refused_by_name() -> None:
     st.lists(st.tuples(st.sampled_from(wire.Lane), st.integers(0, 200_000)), max_size=8),
     st.integers(1, 100_000),
 )
-def test_fragments_bring_whole_messages(sizes: list[tuple[wire.Lane, int]], step: int) -> None:
+def test_fragmented_messages_are_reassembled_in_order(
+    sizes: list[tuple[wire.Lane, int]], step: int
+) -> None:
     """Cut anywhere, each lane's messages arrive whole and in order."""
     queue, reader = frames.SendQueue(), frames.FrameReader()
     sent: dict[wire.Lane, list[bytes]] = {lane: [] for lane in wire.Lane}
@@ -211,14 +213,14 @@ def test_an_oversized_message_is_refused_by_its_first_frame() -> None:
         frames.FrameReader(50_000).feed(queue.next_fragment())
 
 
-def test_a_full_queue_takes_nothing_more() -> None:
+def test_full_queue_rejects_further_messages() -> None:
     queue = frames.SendQueue(limit=100)
     assert queue.put(wire.Lane.COMMON, b"x" * 90)
     assert not queue.put(wire.Lane.COMMON, b"x" * 20)
     assert queue.put(wire.Lane.PULSE, b"x" * 10)
 
 
-def test_what_has_not_begun_can_be_taken_back() -> None:
+def test_unsent_messages_can_be_taken_back_from_the_queue() -> None:
     queue = frames.SendQueue()
     for i in range(3):
         queue.put(wire.Lane.COMMON, bytes([i]) * 100_000)
@@ -227,7 +229,7 @@ def test_what_has_not_begun_can_be_taken_back() -> None:
     assert queue.waiting_bytes == 100_000
 
 
-def test_every_message_says_who_may_send_it() -> None:
+def test_every_message_declares_its_allowed_senders() -> None:
     assert {attrs.has(kind.cls) for kind in wire.kinds()} == {True}
     managers_only = {kind.cls for kind in wire.kinds() if kind.sender is wire.Sender.MANAGER}
     assert {RaftPacket, ForwardRequest, Assignments} <= managers_only

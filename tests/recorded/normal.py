@@ -1,4 +1,4 @@
-"""What two outputs of a command have in common, whoever ran it and when.
+"""Normalises command output, so that it does not depend on who ran the command or when.
 
 Ids, times, addresses of nodes, versions, tokens and the widths of columns say nothing. Outputs that
 are JSON are compared as such, whatever the order of keys. Of a service's progress the beginning and

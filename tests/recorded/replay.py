@@ -1,4 +1,4 @@
-"""Recorded requests (golden/errors.jsonl) made again: whoever answers, over a socket or in memory.
+"""Replays recorded requests (golden/errors.jsonl), over a socket or in memory.
 
 They are made in order against one swarm, so that what an earlier one made is there for a later one.
 Compared are status and text, letter by letter but for ids; of what was accepted, the status. What

@@ -5,5 +5,5 @@ from __future__ import annotations
 from recorded.differences import DIFFERENCES, KNOWN
 
 
-def test_each_call_has_one_reason() -> None:
+def test_no_call_is_listed_twice() -> None:
     assert len(KNOWN) == sum(len(list(one.all())) for one in DIFFERENCES)

@@ -138,7 +138,7 @@ class Story:
         return found
 
 
-def test_recorded_refusals(daemons: Daemons) -> None:
+def test_error_responses_match_the_recording(daemons: Daemons) -> None:
     story = Story(daemons)
     outside(story)
     story.init()

@@ -58,7 +58,7 @@ def player() -> Iterator[Player]:
 
 
 @pytest.mark.long
-def test_recorded_calls(player: Player) -> None:
+def test_docker_cli_output_matches_the_recording(player: Player) -> None:
     differing = []
     for record in records():
         ranges = PLAYED.get(record.node, ())

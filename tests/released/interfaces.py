@@ -1,4 +1,4 @@
-"""What people and programs say to pyswarm from outside of Python, and what tasks are told.
+"""The interfaces outside Python: commands, requests and the environment of tasks.
 
 Each function gives lines that are recorded at a release. Where it can be, a line is what somebody
 sends, so that later it is sent again; how today's package takes it is told by the function below.

@@ -1,4 +1,4 @@
-"""Write down what a commit offers, so that later ones can be held to it.
+"""Records the interfaces of a commit, so that later commits can be checked against them.
 
     mkdir /tmp/COMMIT && git archive COMMIT | tar -x -C /tmp/COMMIT
     PYTHONPATH=/tmp/COMMIT/src python tests/released/record.py /tmp/COMMIT

@@ -1,4 +1,4 @@
-"""A release's package as small as it gets: what a node of a swarm needs, without its prose.
+"""A minimal copy of a release's package: the code that a node needs, without its prose.
 
     python tests/released/sources.py /tmp/COMMIT/src sources.tar.xz
 

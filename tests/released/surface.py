@@ -1,4 +1,4 @@
-"""What programs can name, call and give, written down as stubs.
+"""Records the public Python API as stubs.
 
 Read from the running package: the source alone does not show what is exported lazily, what attrs
 generates, and which keywords an ``**options: Unpack[…]`` takes. A class stands with all that it has

@@ -33,7 +33,7 @@ def test_values_keep_their_names_and_fields(commit: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["client", "daemon"])
-async def test_an_old_end_works_with_a_new_one(release: Path, old: str, tmp_path: Path) -> None:  # noqa: F811
+async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path) -> None:  # noqa: F811
     checkers = release / "pyswarm" / "sim" / "checkers"  # the archive lacks the simulator
     checkers.mkdir(parents=True, exist_ok=True)
     (checkers / "state.py").touch()

@@ -1,4 +1,4 @@
-"""The comparisons of commands, requests and verbs find what people and programs would miss."""
+"""The comparisons of commands, routes, filters and RPC methods detect breaking changes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from released.interfaces import command_lines, misread, unanswered, unknown, ver
 from released.promise import differences, tree
 
 
-def test_what_is_recorded_is_understood(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recorded_command_lines_are_still_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYSWARM_CONTROL", "control.sock")  # which swarm some commands ask
     lines = list(command_lines())
     assert "pyswarm simulate [--first 0]" in lines
@@ -27,7 +27,7 @@ def test_what_is_recorded_is_understood(monkeypatch: pytest.MonkeyPatch) -> None
          "something else is meant where nothing is said"),
     ],
 )  # fmt: skip
-def test_another_command_is_found(
+def test_changed_command_is_detected(
     monkeypatch: pytest.MonkeyPatch, parameters: list[click.Parameter], why: str
 ) -> None:
     lines = ["pyswarm look --json", "pyswarm look [--depth 1]"]
@@ -40,18 +40,18 @@ def test_another_command_is_found(
     assert misread(lines[0]) == "no command look"
 
 
-def test_a_route_that_is_gone_is_found() -> None:
+def test_removed_route_is_detected() -> None:
     assert unanswered("GET /v1.41/services/name") == ""
     assert unanswered("GET /v1.41/servants/name") == "page not found"
     assert "1.0" in unanswered("GET /v1.0/services")
 
 
-def test_a_filter_that_is_gone_is_found() -> None:
+def test_removed_filter_is_detected() -> None:
     assert unknown("task slot") == ""
     assert unknown("task colour") == "invalid filter 'colour' for tasks"
 
 
-def test_a_verb_that_is_gone_is_found() -> None:
+def test_removed_rpc_method_is_detected() -> None:
     now = "\n".join(verbs())
     then = now.replace("scale(self, replicas, *, ", "scale(self, replicas, *, slowly=False, ")
     then = then.replace("async def demote", "async def dismiss(self): ...\n    async def demote")

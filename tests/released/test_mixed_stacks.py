@@ -29,7 +29,7 @@ class Setting:
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", ["e0c1718"], indirect=True)
-async def test_stacks_begin_when_all_managers_know_them(release: Path, tmp_path: Path) -> None:
+async def test_stacks_require_all_managers_to_be_upgraded(release: Path, tmp_path: Path) -> None:
     file, key = tmp_path / "stack.yml", tmp_path / "key"
     file.write_text(FILE)
     key.write_text("one")

@@ -85,7 +85,7 @@ def processes() -> ProcessExecutor:
 
 
 @pytest.mark.parametrize("make", [processes, OldExecutor])
-async def test_who_listens_at_the_variable_is_reached_at_the_published_port(make: Any) -> None:
+async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: Any) -> None:
     """On every node, wherever the task is."""
     [port] = free_ports(1, HOSTS[0])
     async with Cluster.init(
@@ -105,7 +105,7 @@ async def test_who_listens_at_the_variable_is_reached_at_the_published_port(make
                 assert await ask_until(host, port) == f"{port}:80/tcp@ingress".encode()
 
 
-async def test_who_listens_at_the_published_port_itself_has_it_in_the_end() -> None:
+async def test_task_listening_on_the_published_port_eventually_binds_it() -> None:
     """Also on a node that has opened it before."""
     [port] = free_ports(1, HOSTS[0])
     fixed = PROGRAM.replace('int(os.environ["PYSWARM_PORT_80_TCP"])', str(port))
@@ -129,7 +129,7 @@ async def test_who_listens_at_the_published_port_itself_has_it_in_the_end() -> N
         assert await ask_until(HOSTS[0], port) == f"{port}:{port}/tcp@ingress".encode()
 
 
-def test_a_port_that_nobody_forwards_is_told_as_it_is_published() -> None:
+def test_port_variable_of_an_unforwarded_port_is_the_published_port() -> None:
     ports = [
         PortConfig(target, 5000, protocol, mode)
         for target, mode in enumerate(PublishMode, start=1)

@@ -1,4 +1,4 @@
-"""Whatever a released commit offered is still there, and is called as it was."""
+"""Everything that a released commit offered still exists, with a compatible signature."""
 
 from __future__ import annotations
 
@@ -51,6 +51,6 @@ COMPARISONS = {
 
 @pytest.mark.parametrize("kind", COMPARISONS)
 @pytest.mark.parametrize("commit", COMMITS)
-def test_what_was_released_is_there(commit: str, kind: str) -> None:
+def test_everything_released_is_still_available(commit: str, kind: str) -> None:
     missing = sorted(COMPARISONS[kind](HERE / commit))
     assert missing == [], "nothing that was released may be dropped"

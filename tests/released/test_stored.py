@@ -1,4 +1,4 @@
-"""What a release stored opens whole: nothing is missing, and the swarm goes on with it."""
+"""State that a release stored opens completely, and the swarm keeps working with it."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def goes_on(cluster: Cluster, secret: str) -> None:
     assert [line.text async for line in service.logs()] == [f"/run/secrets/password={secret}"]
 
 
-async def test_a_swarm(stored: Path) -> None:
+async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:
     async with opened(stored / "manager", MANAGER) as manager:
         assert await facts(manager) == known(stored, "swarm")
         async with opened(stored / "worker", WORKER) as worker:
@@ -94,7 +94,7 @@ async def test_a_swarm(stored: Path) -> None:
             assert await manager.check() == []
 
 
-async def test_stacks_schedules_and_constraints(stored: Path) -> None:
+async def test_stored_stacks_schedules_and_constraints_keep_working(stored: Path) -> None:
     if "nightly" not in known(stored, "swarm")["services"]:
         pytest.skip("this release had none of them")
     async with opened(stored / "manager", MANAGER) as manager, opened(stored / "worker", WORKER) as worker:
@@ -113,7 +113,7 @@ async def test_stacks_schedules_and_constraints(stored: Path) -> None:
         assert await manager.check() == []
 
 
-async def test_objects_locks_and_policies(stored: Path) -> None:
+async def test_stored_objects_locks_and_policies_keep_working(stored: Path) -> None:
     if "gang" not in known(stored, "swarm")["services"]:
         pytest.skip("this release had none of them")
     async with opened(stored / "manager", MANAGER) as manager:
@@ -139,7 +139,7 @@ async def test_objects_locks_and_policies(stored: Path) -> None:
             assert [task.node_id for task in outcome.tasks] == [worker.node_id]
 
 
-async def test_a_formed_swarm(stored: Path) -> None:
+async def test_stored_replicas_rejoin_their_swarm(stored: Path) -> None:
     """The replicas find each other again, and do not found a new swarm."""
     if not (stored / "formed-0").exists():
         pytest.skip("this release could not form swarms")
@@ -149,7 +149,7 @@ async def test_a_formed_swarm(stored: Path) -> None:
             assert await (await replica.configs.get("motto")).data() == b"festina lente"
 
 
-def test_a_secret_store(stored: Path, commit: str) -> None:
+def test_stored_secret_store_opens(stored: Path, commit: str) -> None:
     if not (dump := stored / "secrets.dump").exists():
         pytest.skip("not recorded for this release")
     store = SecretStore.load(dump.read_bytes(), Sealer(entropy=bytes))
@@ -160,7 +160,7 @@ def test_a_secret_store(stored: Path, commit: str) -> None:
         SecretStore.load(dump.read_bytes(), store.sealer, require_authenticated=True)
 
 
-async def test_a_locked_manager(stored: Path) -> None:
+async def test_stored_locked_manager_opens_with_its_key(stored: Path) -> None:
     expected = known(stored, "locked")
     with pytest.raises(Locked):
         async with opened(stored / "locked", LOCKED):
@@ -170,7 +170,7 @@ async def test_a_locked_manager(stored: Path) -> None:
         await goes_on(manager, "hunter3")
 
 
-async def test_a_backup(stored: Path) -> None:
+async def test_stored_backup_is_restored(stored: Path) -> None:
     verify(stored / "backup")
     await restore(stored / "backup", stored / "restored" / "manager")
     async with opened(stored / "restored" / "manager", MANAGER) as manager:
@@ -178,7 +178,7 @@ async def test_a_backup(stored: Path) -> None:
         await goes_on(manager, "hunter2")
 
 
-async def test_a_raft_group(stored: Path) -> None:
+async def test_stored_raft_group_opens_and_accepts_proposals(stored: Path) -> None:
     words = known(stored, "words")
     hub: dict[str, Any] = {}
     async with AsyncExitStack() as members:
@@ -203,7 +203,7 @@ async def test_a_raft_group(stored: Path) -> None:
 
 
 @pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
-async def test_a_node_with_processes(stored: Path) -> None:
+async def test_stored_volumes_logs_and_addresses_are_kept(stored: Path) -> None:
     """Volumes and logs outlive the node; a daemon knows where it listened."""
     state = stored / "processes"
     assert AddressFile(state).load() == Addresses(listen="127.0.0.1:2377", advertise="192.0.2.1")

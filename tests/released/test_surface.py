@@ -1,4 +1,4 @@
-"""The comparison of Python names finds what a program would miss, and nothing else."""
+"""The comparison of Python APIs reports breaking changes, and only those."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def missed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, **after: str) -> lis
         ("wall): ...", "wall): ...\n    def dry(self): ...", "house.Painter.dry: …"),
     ],
 )
-def test_a_break_is_found(
+def test_breaking_change_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old: str, new: str, finding: str
 ) -> None:
     assert HOUSE.count(old) == 1
@@ -96,7 +96,7 @@ def test_a_break_is_found(
     assert any(one.startswith(finding.rstrip("…")) for one in found), found
 
 
-def test_a_module_that_is_gone_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removed_module_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert missed(tmp_path, monkeypatch, villa=HOUSE) == ["house: the module is gone"]
 
 
@@ -134,7 +134,7 @@ class Window(Pane):
     ],
     ids=["a new argument", "another name", "another module", "other fields"],
 )
-def test_what_a_program_does_not_notice(
+def test_compatible_changes_are_not_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: dict[str, str]
 ) -> None:
     assert missed(tmp_path, monkeypatch, **after) == []

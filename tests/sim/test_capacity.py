@@ -8,13 +8,13 @@ from pyswarm.sim import Simulation
 
 
 @pytest.mark.seeds("seed", range(2))
-def test_capacity(seed: int) -> None:
+def test_capacity_workload_has_no_violations(seed: int) -> None:
     assert Simulation(seed, workload="capacity").run(30.0).violations == ()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [7, 8, 15, 18, 26, 63, 102])
-def test_histories_that_once_went_wrong(seed: int) -> None:
+def test_regression_seeds_have_no_violations(seed: int) -> None:
     """Updates waited for slots without a place, start-first ones piled up pending tasks, and a
     pending successor outlived the drain that it was created for."""
     assert Simulation(seed, workload="capacity").run(30.0).violations == ()

@@ -40,7 +40,7 @@ def replay(seed: int, *options: str) -> str:
 
 
 @pytest.mark.long
-def test_rotations() -> None:
+def test_root_rotations_survive_crashes() -> None:
     """Roots are replaced one after the other, begun anew, called off, and half of the swarm crashes
     meanwhile."""
     because: dict[str, int] = {}
@@ -61,7 +61,7 @@ def test_rotations() -> None:
 
 
 @pytest.mark.long
-def test_a_year() -> None:
+def test_certificates_are_renewed_throughout_a_year() -> None:
     """Everyone renews several times, whoever was off for too long joins anew."""
     one, workload = simulated_swarm(A_YEAR, workers=1)
     history = one.run()
@@ -110,7 +110,7 @@ def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.Monkey
     assert "does not know the root" in invariants(one)["roots"]
 
 
-def test_a_role_that_no_certificate_says_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_role_missing_from_a_certificate_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who is promoted is not heard as a manager."""
     monkeypatch.setattr(simulation, "CONVERGE_MAX_S", 10.0)
     monkeypatch.setattr(simulated, "needs_another", lambda node, role, *, is_outdated: False)
@@ -125,7 +125,7 @@ def test_a_role_that_no_certificate_says_is_reported(monkeypatch: pytest.MonkeyP
     assert "node-5 has a certificate as worker" in invariants(one)["convergence"]
 
 
-def test_an_expired_certificate_that_is_believed_is_reported(
+def test_accepting_an_expired_certificate_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     one, workload = simulated_swarm(A_YEAR, workers=2)

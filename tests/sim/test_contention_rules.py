@@ -1,4 +1,4 @@
-"""The invariants of contested room find bugs in situations that random histories rarely reach."""
+"""The contention invariants find bugs in situations that random histories rarely reach."""
 
 from functools import partial
 

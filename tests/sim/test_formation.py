@@ -9,7 +9,7 @@ from pyswarm.node.formation import FORGET_AFTER_S, Formation, FoundSwarm, NoAnsw
 
 
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.long)])
-def test_one_swarm(seeds: range) -> None:
+def test_replicas_form_exactly_one_swarm_under_faults(seeds: range) -> None:
     founded = []
     for seed in seeds:
         simulation = FormationSimulation(seed)

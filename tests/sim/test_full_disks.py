@@ -1,4 +1,4 @@
-"""Disks that fill up under a swarm: who cannot write promises nothing, and tasks run on."""
+"""A node with a full disk acknowledges no writes, and its tasks keep running."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Swarm:
         return sorted(id for one in executors if one is not None for id in one.running)
 
 
-def test_the_leaders_disk_is_full() -> None:
+def test_leader_with_a_full_disk_hands_over_and_recovers() -> None:
     """It hands over leadership, no request is lost, and it comes back."""
     swarm = Swarm()
     lost = swarm.leader
@@ -102,7 +102,7 @@ def test_the_leaders_disk_is_full() -> None:
     }
 
 
-def test_all_managers_disks_are_full() -> None:
+def test_writes_fail_but_tasks_run_while_all_manager_disks_are_full() -> None:
     """Management is refused by name, tasks run on, and all goes on when there is room again."""
     swarm = Swarm()
     before = swarm.held()
@@ -128,7 +128,7 @@ def test_all_managers_disks_are_full() -> None:
     assert swarm.held()[:4] != [] and set(before) <= set(swarm.held())
 
 
-def test_a_workers_disk_is_full() -> None:
+def test_worker_with_a_full_disk_keeps_running_tasks() -> None:
     """Its tasks run on, new ones start; what could not be noted is told by the manager anew."""
     swarm = Swarm()
     before = swarm.held()
@@ -150,7 +150,7 @@ def test_a_workers_disk_is_full() -> None:
 
 @pytest.mark.parametrize("workload", ["mixed", "life", "members"])
 @pytest.mark.seeds("seed", range(3))
-def test_histories(workload: str, seed: int) -> None:
+def test_histories_with_full_disks_have_no_violations(workload: str, seed: int) -> None:
     history = Simulation(seed, faults=FILLING, workload=workload).run(40.0)
     assert not history.violations
     assert history.faults["disks filled"] > 0
@@ -167,7 +167,7 @@ def found(seeds: range = range(3)) -> set[str]:
     return seen
 
 
-def test_a_promise_before_the_disk_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acknowledging_before_persisting_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     write = Manager._write
 
     def hasty(self: Manager, readies: Iterable[Ready]) -> None:
@@ -179,7 +179,9 @@ def test_a_promise_before_the_disk_is_reported(monkeypatch: pytest.MonkeyPatch) 
     assert "promises are on disk" in found()
 
 
-def test_a_leader_that_stays_in_office_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_that_keeps_leading_with_a_full_disk_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def stay(self: Pipeline, now: float, *, is_final: bool) -> None:
         self.is_refused, self.retry_at = True, now + 1.0
 

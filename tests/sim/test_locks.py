@@ -14,7 +14,7 @@ TTL = 8.0
 
 
 @pytest.mark.seeds("first", range(SEEDS))
-def test_locks(first: int) -> None:
+def test_lock_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=1, first=first, workload="locks", seconds=30.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 30 "

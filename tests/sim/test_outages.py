@@ -40,7 +40,7 @@ def test_stale_reads_are_found():
 
 
 @pytest.mark.long
-def test_an_error_that_forgets_an_earlier_attempt_is_found(monkeypatch):
+def test_false_not_applied_outcome_is_detected(monkeypatch):
     monkeypatch.setattr(node, "with_unknown_outcome", lambda error: error)
     assert finds("false-refusal")
 

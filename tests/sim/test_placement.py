@@ -35,7 +35,7 @@ SLOW = Faults(executor=ExecutorFaults(prepare_max_s=4.0, start_max_s=2.0), clock
 
 
 @pytest.mark.seeds("first", range(0, 6, CHUNK))
-def test_placement(first: int) -> None:
+def test_placement_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="placement", seconds=45.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 45 "
@@ -45,7 +45,7 @@ def test_placement(first: int) -> None:
 
 
 @pytest.mark.parametrize("way", ["drain", "rebalance"])
-def test_the_leader_is_lost_in_the_middle(way: str) -> None:
+def test_moves_survive_a_leader_failure_without_repeating(way: str) -> None:
     """The next one neither forgets the moves nor makes them twice, and no task is missing."""
     simulation = Simulation(5, managers=3, workers=3, faults=SLOW)
     assert simulation.form()
@@ -105,7 +105,7 @@ def test_the_leader_is_lost_in_the_middle(way: str) -> None:
 
 @pytest.mark.parametrize("seed", [126, 308, 544])
 @pytest.mark.long
-def test_histories_that_once_went_wrong(seed: int) -> None:
+def test_regression_seeds_have_no_violations(seed: int) -> None:
     """A task that waited for a node when an update came found one later, and stayed beside its
     successor; a successor whose old task had failed did not count among those that move; and one
     without a place outlived its rebalance."""

@@ -8,10 +8,10 @@ from pyswarm.sim import Simulation
 
 
 @pytest.mark.seeds("seed", range(4))
-def test_policies(seed: int) -> None:
+def test_policy_workload_has_no_violations(seed: int) -> None:
     assert Simulation(seed, workload="policies").run(30.0).violations == ()
 
 
 @pytest.mark.seeds("seed", range(2))
-def test_contested_room(seed: int) -> None:
+def test_contention_workload_has_no_violations(seed: int) -> None:
     assert Simulation(seed, workload="contention").run(30.0).violations == ()

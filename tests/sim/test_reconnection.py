@@ -1,4 +1,4 @@
-"""Leaders that fall silent, at a period of a second: no living node is ever taken for dead."""
+"""With a heartbeat period of one second, a leader failure never marks a live node as down."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def fallen(manager: SimulatedHost, hosts) -> list[str]:
 
 @pytest.mark.seeds("seed", range(6))
 @pytest.mark.parametrize("silent", [False, True], ids=["crashed", "cut off"])
-def test_leaders_that_are_lost_cost_no_living_node(seed: int, silent: bool) -> None:
+def test_leader_failures_mark_no_live_node_down(seed: int, silent: bool) -> None:
     """Two of five managers, one after the other, each while it leads."""
     world = swarm_of(seed, managers=5, workers=4)
     down: list[str] = []
@@ -88,7 +88,7 @@ def stand_still(world: World, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("pause_s", [0.5, 1.5, 2.9])
-def test_a_computer_that_stands_still_costs_no_node(pause_s: float) -> None:
+def test_paused_host_marks_no_live_node_down(pause_s: float) -> None:
     """Again and again, for longer than an election takes and almost as long as a node's grace;
     also while agents look for the next leader, which hardly has time to hear them."""
     world = swarm_of(1, managers=3, workers=2)

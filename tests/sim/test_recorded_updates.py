@@ -329,7 +329,7 @@ UPDATES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("name", UPDATES)
-def test_updates(name: str) -> None:
+def test_updates_match_the_recording(name: str) -> None:
     options, changes = UPDATES[name]
     replay = created(**options)
     replay.update(**changes)
@@ -343,7 +343,7 @@ def test_updates(name: str) -> None:
         assert replay.service.previous_spec is None, "there is no way back to what failed"
 
 
-def test_rollbacks_there_and_back_again() -> None:
+def test_repeated_rollbacks_match_the_recording() -> None:
     replay = created(replicas=2, update_monitor=0.5, rollback_monitor=0.5)
     replay.update(image="busybox:1", env_add="V=2", replicas=3)
     check(replay, "rollback-ok")
@@ -375,7 +375,7 @@ def test_rollbacks_there_and_back_again() -> None:
         ),
     ],
 )  # fmt: skip
-def test_restarts_and_jobs(name: str, options: dict[str, Any]) -> None:
+def test_restarts_and_jobs_match_the_recording(name: str, options: dict[str, Any]) -> None:
     replay = Replay()
     replay.create(**options)
     check(replay, name)
@@ -385,7 +385,7 @@ def test_restarts_and_jobs(name: str, options: dict[str, Any]) -> None:
         assert len(list(replay.store.tasks())) == count[name], "and no more later"
 
 
-def test_a_job_runs_again_by_force() -> None:
+def test_forced_job_rerun_matches_the_recording() -> None:
     options: dict[str, Any] = {"mode": "replicated-job", "replicas": 5, "max_concurrent": 2}
     replay = created(args=["sleep 1; exit 0"], **options)
     replay.world.run(10.0)
@@ -394,7 +394,7 @@ def test_a_job_runs_again_by_force() -> None:
 
 
 @pytest.mark.parametrize("name", ["container-killed", "container-removed"])
-def test_a_task_that_was_killed(name: str) -> None:
+def test_replacement_of_a_killed_task_matches_the_recording(name: str) -> None:
     replay = created(replicas=2)
     if name == "container-removed":
         replay.kill(1)
@@ -413,7 +413,7 @@ def test_a_task_that_was_killed(name: str) -> None:
     assert slot_follows(slots[killed][-2:], ours[-2:]), _difference(slots, {killed: ours})
 
 
-def test_history_is_what_was_recorded() -> None:
+def test_task_history_matches_the_recording() -> None:
     replay = created(replicas=1, update_monitor=0.1)
     for row in RECORDED["history-default5"]["events"]:
         replay.update(force=True)
@@ -423,7 +423,7 @@ def test_history_is_what_was_recorded() -> None:
 
 
 @pytest.mark.parametrize(("limit", "kept"), [(2, 2), (0, 1)])
-def test_history_limits(limit: int, kept: int) -> None:
+def test_task_history_limits_match_the_recording(limit: int, kept: int) -> None:
     assert {"limit": limit, "tasks_total": kept} in RECORDED["history-limits"]["events"]
     replay = created(replicas=1, update_monitor=0.1)
     swarm = replay.store.swarm
@@ -435,7 +435,7 @@ def test_history_limits(limit: int, kept: int) -> None:
     assert len(list(replay.store.tasks())) == kept
 
 
-def test_scaling() -> None:
+def test_scaling_matches_the_recording() -> None:
     """Two slots have a history; five replicas, then one, then three: the free numbers again."""
     replay = created(replicas=2)
     for slot in (1, 2):
@@ -463,7 +463,7 @@ def test_scaling() -> None:
     assert sorted(replay.tasks) == sorted(slots) == [1, 2, 3]
 
 
-def test_a_global_job() -> None:
+def test_global_job_matches_the_recording() -> None:
     """Recorded on a swarm of one node: here each of the five must go as that one did."""
     replay = Replay()
     replay.create(args=["true"], mode="global-job")
@@ -487,7 +487,9 @@ def test_a_global_job() -> None:
         ),
     ],
 )  # fmt: skip
-def test_what_a_failed_update_leaves(name: str, options: dict[str, Any]) -> None:
+def test_state_after_a_failed_update_matches_the_recording(
+    name: str, options: dict[str, Any]
+) -> None:
     """A look at the end: the state of the update, and which tasks there are.
 
     The failure was seen before the next slot had its turn, so here the program ends at its start.
@@ -511,7 +513,7 @@ def test_what_a_failed_update_leaves(name: str, options: dict[str, Any]) -> None
     assert ours == theirs
 
 
-def test_ports_that_nobody_chose() -> None:
+def test_automatically_assigned_ports_match_the_recording() -> None:
     """From 30000 on, per protocol, in the order of their making; none for a host port."""
     replay = Replay()
     rows = sorted(RECORDED["auto-ports"]["events"], key=lambda row: str(row["svc"]))
@@ -537,7 +539,7 @@ def test_ports_that_nobody_chose() -> None:
         assert bool(mine.virtual_ips) == bool(row["vips"]), row["svc"]
 
 
-def test_every_recording_is_replayed_or_said_not_to_be() -> None:
+def test_every_recording_is_replayed_or_explicitly_excluded() -> None:
     meant = {
         # The words are made up by Docker's daemon in front of the managers, which refuse a service
         # without a name; so here that is the business of the Docker API, not of a service's life.

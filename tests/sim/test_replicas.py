@@ -18,7 +18,7 @@ def check(seed: int) -> None:
 
 
 @pytest.mark.seeds("seed", range(2, 4))
-def test_the_swarm_survives_a_platform(seed: int) -> None:
+def test_swarm_survives_deployments_scaling_and_moves(seed: int) -> None:
     check(seed)
 
 

@@ -1,4 +1,4 @@
-"""Stacks under faults: each is whole at any moment, and comes to stand when the faults end."""
+"""Stacks under faults: each is always consistent, and converges when the faults end."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHUNK = 3
 
 
 @pytest.mark.seeds("first", range(0, 2 * CHUNK, CHUNK))
-def test_stacks_are_whole(first: int) -> None:
+def test_stacks_stay_consistent_under_faults(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workers=2, workload="stacks", seconds=40.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 40 "
@@ -22,7 +22,7 @@ def test_stacks_are_whole(first: int) -> None:
 
 
 @pytest.mark.long
-def test_much_happens_in_them() -> None:
+def test_workload_covers_every_stack_event() -> None:
     because: dict[str, int] = {}
 
     def observe(now: float, host: object, effect: object) -> None:

@@ -25,7 +25,7 @@ SHORT = Plan(managers=3, workers=2, seconds=5.0, workload="any")
 
 @pytest.mark.long
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-def test_histories(first: int) -> None:
+def test_default_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, managers=3, workers=5, seconds=60.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1"
@@ -36,13 +36,13 @@ def test_histories(first: int) -> None:
 
 
 @pytest.mark.seeds("first", range(0, 50, 25))
-def test_short_histories_of_everything(first: int) -> None:
+def test_short_histories_of_every_workload_have_no_violations(first: int) -> None:
     found = [(seed, SHORT.play(seed).violations) for seed in range(first, first + 25)]
     assert not [one for one in found if one[1]], f"{SHORT}.play(seed)"
 
 
 @pytest.mark.parametrize("seed", [9332, 9693])
-def test_requests_that_once_looked_like_faults(seed: int) -> None:
+def test_regression_seeds_report_no_false_violations(seed: int) -> None:
     """A rollback in one commit with a scheduled run; two people who resume one update."""
     assert SHORT.play(seed).violations == ()
 
@@ -67,7 +67,7 @@ print(json.dumps(run(seeds=2, first=40, seconds=20.0)))
 
 
 @pytest.mark.long
-def test_the_same_seed_tells_the_same_story_under_any_hash_seed() -> None:
+def test_same_seed_gives_the_same_history_under_any_hash_seed() -> None:
     stories = []
     for hash_seed in ("1", "4242"):
         env = {**os.environ, "PYTHONHASHSEED": hash_seed}
@@ -80,7 +80,7 @@ def test_the_same_seed_tells_the_same_story_under_any_hash_seed() -> None:
     assert stories[0]["digest"] != run(seeds=2, first=42, seconds=20.0)["digest"]
 
 
-def test_a_recorded_node_does_the_same_again() -> None:
+def test_recorded_node_replays_identically() -> None:
     simulation = Simulation(7, managers=3, workers=2, records=True)
     assert not simulation.run(20.0).violations
     lives = [life for host in simulation.world.hosts.values() for life in host.recordings]
@@ -90,7 +90,7 @@ def test_a_recorded_node_does_the_same_again() -> None:
         assert next(replay(life), None) is None
 
 
-def test_a_replay_that_goes_another_way_is_reported() -> None:
+def test_diverging_replay_is_reported() -> None:
     simulation = Simulation(1, managers=1, workers=0, faults=Faults.none(), records=True)
     assert simulation.form()
     [life] = simulation.world.hosts["node-1"].recordings
@@ -103,7 +103,7 @@ def test_a_replay_that_goes_another_way_is_reported() -> None:
 
 
 @pytest.mark.parametrize(("managers", "workers"), [(1, 0), (1, 3), (2, 0), (5, 2)])
-def test_other_sizes(managers: int, workers: int) -> None:
+def test_other_swarm_sizes_have_no_violations(managers: int, workers: int) -> None:
     history = Simulation(3, managers=managers, workers=workers).run(20.0)
     assert not history.violations
 
@@ -115,7 +115,7 @@ def test_without_faults_nothing_is_counted() -> None:
 
 
 @pytest.mark.long
-def test_the_command_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_simulate_command_resumes_an_interrupted_campaign(tmp_path: Path) -> None:
     def simulate(*more: str) -> dict[str, Any]:
         words = ("simulate", "--seconds", "5", "--log", str(tmp_path / "log"), "--json", *more)
         done = subprocess.run(

@@ -27,7 +27,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
     assert found, f"enter the seed that `PYTHONPATH=tests python -m planted {name}` prints"
 
 
-def test_a_failing_history_is_made_small() -> None:
+def test_failing_history_is_shrunk() -> None:
     """And its plan repeats it: to lose an address, two requests are enough."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)

@@ -19,7 +19,7 @@ CHUNK = 2
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-def test_timers(first: int) -> None:
+def test_timer_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="timers", seconds=40.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 40 "
@@ -29,7 +29,7 @@ def test_timers(first: int) -> None:
 
 
 @pytest.mark.parametrize("delay", [-0.01, 0.0, 0.003, 0.1])
-def test_a_leader_that_is_lost_at_the_minute_of_a_run(delay: float) -> None:
+def test_scheduled_job_runs_once_despite_a_leader_failure(delay: float) -> None:
     """Before, while or after it writes the run: there is one; and the update goes on waiting."""
     world = World(int(1000 * delay) + 10)
     first, *others = [world.add_host(f"manager-{number}") for number in range(3)]

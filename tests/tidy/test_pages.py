@@ -1,4 +1,4 @@
-"""What the pages name is there: pages, headings, commands with their options, benchmarks."""
+"""The pages, headings, commands, options and benchmarks that the docs mention exist."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", [*NOTES, *PAGES], ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_documentation_has_no_broken_links(page: Path) -> None:
     broken = []
     for link, name in LINK.findall(text_of(page)):
         path, _, anchor = (link or f"{name}.md").partition("#")
@@ -72,7 +72,7 @@ def test_commands_have_the_options_that_are_shown() -> None:
     assert found > 10
 
 
-def test_benchmarks_are_there() -> None:
+def test_documented_benchmarks_exist() -> None:
     page = (ROOT / "docs" / "performance.md").read_text()
     listed = set(re.findall(r"benchmarks/(\w+\.py)", page))
     assert listed

@@ -24,7 +24,7 @@ from tidy.subjects import new_commits, problem_of
         "",
     ],
 )
-def test_accepted(subject: str) -> None:
+def test_valid_subjects_are_accepted(subject: str) -> None:
     assert problem_of(subject) == ""
 
 
@@ -37,12 +37,14 @@ def test_accepted(subject: str) -> None:
         ("x" * 73, "73 characters, at most 72"),
     ],
 )
-def test_refused(subject: str, problem: str) -> None:
+def test_invalid_subjects_are_rejected(subject: str, problem: str) -> None:
     assert problem_of(subject) == problem
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
-def test_commits_after_the_first_in_whole_and_shallow_clones(tmp_path: Path) -> None:
+def test_only_commits_after_the_first_are_checked_in_full_and_shallow_clones(
+    tmp_path: Path,
+) -> None:
     def git(*arguments: str) -> str:
         who = ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"]
         command = ["git", "-C", str(tmp_path), *who, *arguments]

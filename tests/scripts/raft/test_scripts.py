@@ -1,4 +1,4 @@
-"""Each ``*.txt`` here is a story with its outcome; ``pytest --rewrite`` writes the outcome anew."""
+"""Each ``*.txt`` here is a script with its output; ``pytest --rewrite`` regenerates it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(path: Path, rewrite: bool) -> None:
+def test_script_output_matches_the_golden_file(path: Path, rewrite: bool) -> None:
     text = path.read_text()
     fresh = render(text)
     if rewrite:
@@ -39,9 +39,7 @@ def test_the_runner_prints_the_final_state(capsys: pytest.CaptureFixture[str]) -
     assert "1: " in out and "log of 1:" in out
 
 
-def test_a_script_that_is_not_understood(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_unparsable_script_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "bad.txt"
     path.write_text("add-nodes 3\nfly away\n")
     assert main([str(path)]) == 2
@@ -83,7 +81,7 @@ def test_a_script_that_is_not_understood(
         ("heal 1", "usage: heal"),
     ],
 )
-def test_what_makes_no_sense_is_said_in_one_line(
+def test_invalid_command_is_reported_in_one_line(
     line: str, error: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "bad.txt"
@@ -94,7 +92,7 @@ def test_what_makes_no_sense_is_said_in_one_line(
     assert err.startswith(f"{path}:4: {error}") and err.count("\n") == 1
 
 
-def test_nobody_acts_while_it_is_down() -> None:
+def test_commands_on_a_stopped_member_are_rejected() -> None:
     script = Script()
     for line in ("add-nodes 3", "crash 2"):
         script.run(line)
@@ -103,5 +101,5 @@ def test_nobody_acts_while_it_is_down() -> None:
             script.run(line)
 
 
-def test_every_command_is_explained() -> None:
+def test_every_command_is_documented() -> None:
     assert not [name for name in COMMANDS if f"``{name}" not in (raft_script.__doc__ or "")]

@@ -1,4 +1,4 @@
-"""Each ``*.txt`` here is a rolling update as a story; ``pytest --rewrite`` writes it anew.
+"""Each ``*.txt`` here is a scripted rolling update; ``pytest --rewrite`` regenerates it.
 
 A block is comments and commands, ``----``, and what happened: one line for each task that changed,
 with the seconds since the story began, its slot, image, node, observed and desired state. Commands:
@@ -161,7 +161,7 @@ def render(text: str) -> str:
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(path: Path, rewrite: bool) -> None:
+def test_script_output_matches_the_golden_file(path: Path, rewrite: bool) -> None:
     text = path.read_text()
     fresh = render(text)
     if rewrite:

@@ -17,19 +17,19 @@ BATCH = 20
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, BATCH))
-def test_histories_under_faults(first: int) -> None:
+def test_raft_invariants_hold_under_faults(first: int) -> None:
     for seed in range(first, first + BATCH):
         run_seed(seed, duration_ms=5_000)
 
 
-def test_a_calm_history_is_lively() -> None:
+def test_fault_free_history_makes_progress_with_a_stable_leader() -> None:
     simulation = Simulation(1, faults=Faults(), duration_ms=10_000)
     simulation.run()
     assert simulation.stats["leader"] <= 2
     assert simulation.stats["done"] > 200
 
 
-def test_the_same_seed_tells_the_same_story() -> None:
+def test_same_seed_gives_the_same_history() -> None:
     code = "from pyswarm.testing.raft.sim import Simulation; print(Simulation(3).run())"
     stories = {
         subprocess.run(
@@ -44,7 +44,7 @@ def test_the_same_seed_tells_the_same_story() -> None:
     assert len(stories) == 1
 
 
-def test_the_campaign_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_campaign_command_reports_seeds_and_violations(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "2", "--members", "3", "--duration-ms", "2000"]) == 0
     assert "2 seeds, 0 violations" in capsys.readouterr().out
 
@@ -78,5 +78,7 @@ def read(value: object, begin: int, end: int) -> Operation:
         ([write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)], False),  # a lost write
     ],
 )
-def test_the_checker_knows_good_from_bad(history: list[Operation], fine: bool) -> None:
+def test_linearizability_checker_classifies_known_histories(
+    history: list[Operation], fine: bool
+) -> None:
     assert is_linearizable(history) is fine

@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.agent import LogLine
 from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, Processes, Sample

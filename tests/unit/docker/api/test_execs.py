@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.docker.api.execs import NO_COMMAND, PRIVILEGED
 from pyswarm.docker.api.local import Container, Containers, Exec, ExecOutput
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW

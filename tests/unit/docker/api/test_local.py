@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.agent import LogLine
 from pyswarm.docker.api.container_view import ago
 from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, container_id

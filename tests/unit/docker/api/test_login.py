@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.docker.api.operations import LogIn
 from pyswarm.errors import Unauthenticated, Unavailable
 

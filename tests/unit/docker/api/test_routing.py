@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.docker.api import filters
 from pyswarm.docker.api.errors import Refused, status_and_text as diagnosis_of
 from pyswarm.docker.api.host_operations import NoManager, NotLocked

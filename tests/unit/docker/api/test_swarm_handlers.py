@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from api_talks import talk, told
+from engine_api_harness import talk, told
 from pyswarm.docker.api.events import encode
 from pyswarm.docker.api.host_info import Described, HostInfo
 from pyswarm.docker.api.host_operations import (

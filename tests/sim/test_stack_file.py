@@ -1,4 +1,4 @@
-"""Somebody's own stack file in the simulator, as `pyswarm simulate --stack` runs it."""
+"""A user's stack file in the simulator, as ``pyswarm simulate --stack`` runs it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ x-nodes: {one: {zone: a}, two: {zone: b, disk: ssd}}
 """
 
 
-def test_a_file_survives_faults_or_says_what_finds_no_node(tmp_path: Path) -> None:
+def test_stack_file_survives_faults_or_reports_unplaceable_tasks(tmp_path: Path) -> None:
     file = tmp_path / "swarm.yml"
     lost = "no suitable node (scheduling constraints not satisfied on 5 nodes)"
     for text, said in {

@@ -121,14 +121,14 @@ def check(first, steps):
 
 @settings(max_examples=12, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=3, max_size=6))
-def test_a_fleet_ends_as_a_simulated_swarm_does(first, steps):
+def test_fleet_placement_matches_a_simulated_swarm(first, steps):
     check(first, steps)
 
 
 @pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=5, max_size=10))
-def test_longer_histories(first, steps):
+def test_fleet_placement_matches_a_simulated_swarm_in_long_histories(first, steps):
     check(first, steps)
 
 
@@ -202,12 +202,12 @@ def check_tight(seed, length):
 
 @pytest.mark.seeds("seed", range(4))
 @pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
-def test_what_passes_on_a_tight_fleet_holds_in_a_swarm_with_slow_stops(seed):
+def test_tight_fleet_results_hold_in_a_swarm_with_slow_stops(seed):
     check_tight(seed, 3)
 
 
 @pytest.mark.long
 @pytest.mark.seeds("seed", range(4, 20))
 @pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
-def test_longer_histories_of_tight_fleets(seed):
+def test_tight_fleet_results_hold_in_long_histories(seed):
     check_tight(seed, 5)

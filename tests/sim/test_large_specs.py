@@ -8,7 +8,7 @@ from pyswarm.sim import Simulation
 
 
 @pytest.mark.long
-def test_large_specs_under_faults():
+def test_large_specs_cause_no_violations_under_faults():
     simulation = Simulation(6, managers=1, workers=1, workload="large")
     assert not simulation.run(30.0).violations
     assert any(kind == "service" for kind, _, _ in simulation.workload.confirmed)

@@ -1,4 +1,4 @@
-"""The add and remove forms against sets and dicts; durations against a sum of their parts."""
+"""Add and remove keywords behave like sets and dicts; durations equal the sum of their parts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ def variables(spec: ServiceSpec) -> dict[str, str]:
 
 @FEW
 @given(VALUES, st.sets(NAMES), VALUES)
-def test_pairs_are_dicts(before: dict[str, str], removed: set[str], added: dict[str, str]) -> None:
+def test_environment_and_label_changes_behave_like_a_dict(
+    before: dict[str, str], removed: set[str], added: dict[str, str]
+) -> None:
     """Environment and labels change as a dict does; contradictions change nothing."""
     spec = service_spec("s", env=before, labels=before)
     possible = removed <= set(before) and not removed & set(added)
@@ -47,7 +49,9 @@ def test_pairs_are_dicts(before: dict[str, str], removed: set[str], added: dict[
 
 @FEW
 @given(st.lists(NAMES, unique=True), st.sets(NAMES), st.lists(NAMES, unique=True))
-def test_texts_are_ordered_sets(before: list[str], removed: set[str], added: list[str]) -> None:
+def test_string_list_changes_behave_like_an_ordered_set(
+    before: list[str], removed: set[str], added: list[str]
+) -> None:
     spec = service_spec("s", constraints=before)
     if not removed <= set(before) or removed & set(added):
         with pytest.raises(SwarmError):
@@ -60,7 +64,9 @@ def test_texts_are_ordered_sets(before: list[str], removed: set[str], added: lis
 
 @FEW
 @given(VALUES, VALUES)
-def test_what_was_added_can_be_removed_again(before: dict[str, str], added: dict[str, str]) -> None:
+def test_adding_then_removing_restores_the_spec(
+    before: dict[str, str], added: dict[str, str]
+) -> None:
     new = {key: text for key, text in added.items() if key not in before}
     spec = service_spec("s", env=before)
     assert apply_forms(apply_forms(spec, {"env_add": new}), {"env_rm": list(new)}) == spec
@@ -75,7 +81,7 @@ ANYTHING = st.recursive(
 
 @settings(max_examples=250, deadline=None)
 @given(st.dictionaries(st.sampled_from(sorted(ChangeForms.__annotations__)), ANYTHING, max_size=2))
-def test_nonsense_is_a_typed_error(forms: dict[str, Any]) -> None:
+def test_invalid_changes_raise_typed_errors(forms: dict[str, Any]) -> None:
     spec = service_spec("s", env={"a": "1"}, ports=[80], mounts=["a:/a"])
     try:
         changed = apply_forms(spec, split_forms(forms)[1])
@@ -104,7 +110,7 @@ def test_durations_add_up(parts: list[tuple[int, str]], negative: bool) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(st.text(alphabet="0123456789.hmsnuµ+- d", max_size=10))
-def test_any_text_is_a_duration_or_refused(text: str) -> None:
+def test_any_string_parses_as_a_duration_or_is_rejected(text: str) -> None:
     try:
         seconds = parse_duration(text)
     except InvalidArgument:
@@ -115,7 +121,7 @@ def test_any_text_is_a_duration_or_refused(text: str) -> None:
 
 @FEW
 @given(ANYTHING)
-def test_any_health_check_is_one_or_refused(check: Any) -> None:
+def test_any_health_check_parses_or_is_rejected(check: Any) -> None:
     try:
         assert isinstance(parse_healthcheck(check), Healthcheck)
     except SwarmError:
@@ -124,7 +130,7 @@ def test_any_health_check_is_one_or_refused(check: Any) -> None:
 
 @FEW
 @given(st.text(alphabet="abm=,01x osourcetargetmode", max_size=30))
-def test_any_reference_is_one_or_refused(text: str) -> None:
+def test_any_reference_parses_or_is_rejected(text: str) -> None:
     try:
         fields = parse_reference(text)
     except InvalidArgument:

@@ -1,4 +1,4 @@
-"""Whole lives of services under faults: updates that fail, drains, rotations, lost leaders.
+"""Service lifecycles under faults: failed updates, drains, rotations and lost leaders.
 
 In the end every service has what its spec says; on the way no update takes more slots at once than
 it may, no secret reaches a node without a task that may see it, and histories keep their limit. The
@@ -24,7 +24,7 @@ CHUNK = 3
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-def test_lives(first: int) -> None:
+def test_service_lifecycle_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="life", seconds=45.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 45 "
@@ -34,7 +34,7 @@ def test_lives(first: int) -> None:
 
 
 @pytest.mark.long
-def test_much_happens_in_them() -> None:
+def test_workload_covers_every_update_state_and_event() -> None:
     """The histories are worth their time: every end of an update, secrets on the move."""
     states: dict[UpdateState, int] = {}
     because: dict[str, int] = {}
@@ -64,7 +64,7 @@ def test_much_happens_in_them() -> None:
     ("seed", "seconds"), [(80, 60.0), (149, 60.0), (159, 60.0), (175, 60.0), (241, 60.0)]
 )
 @pytest.mark.long
-def test_histories_that_once_went_wrong(seed: int, seconds: float) -> None:
+def test_regression_seeds_have_no_violations(seed: int, seconds: float) -> None:
     """A task that failed beside its successor got another one."""
     assert Simulation(seed, workload="life").run(seconds).violations == ()
 

@@ -1,4 +1,4 @@
-"""Law 15: random lives of a swarm, in which a rebuilt reconciler always decides as the old one.
+"""In random histories, a rebuilt reconciler always decides like the running one (law 15).
 
 Every turn of the harness is decided twice, by the long-lived reconcilers and by twins made from the
 store, and both must write the same. Here the turns come from random specs, updates, failures, node
@@ -276,7 +276,7 @@ ONCE = RestartPolicy(condition=RestartCondition.NONE)
 )
 @settings(max_examples=60)
 @given(beginnings, st.lists(steps, min_size=8, max_size=40), st.sampled_from([None, None, 12]))
-def test_a_rebuilt_twin_decides_the_same(
+def test_rebuilt_reconciler_decides_like_the_running_one(
     beginning: tuple[Any, ...], story: list[Any], changes_max: int | None
 ) -> None:
     world = life([*beginning, *story], changes_max)

@@ -1,4 +1,4 @@
-"""Talking to handlers of the Engine API without a socket: asks are answered from a table."""
+"""Calls Engine API handlers without a socket, with operations answered from a table."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ CHUNK = 2
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-def test_members(first: int) -> None:
+def test_membership_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="members", seconds=40.0)
     assert not summary["violations"], "\n".join(
         f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --seconds 40 "
@@ -31,14 +31,14 @@ def test_members(first: int) -> None:
 
 @pytest.mark.parametrize("seed", [4, 17, 110])
 @pytest.mark.long
-def test_histories_that_once_went_wrong(seed: int) -> None:
+def test_regression_seeds_have_no_violations(seed: int) -> None:
     """A sole voter that left before anybody else could vote; a manager whose fellows had all gone
     before it heard that it had no seat; an agent that did not hear of its new managers."""
     assert not Simulation(seed, workload="members").run(60.0).violations
 
 
 @pytest.mark.long
-def test_much_happens_in_them() -> None:
+def test_workload_covers_every_membership_event() -> None:
     because: dict[str, int] = {}
 
     def observe(now: float, host: object, effect: object) -> None:

@@ -1,4 +1,4 @@
-"""Many tasks at once: a few turns, and nothing that grows with time.
+"""Many tasks failing at once take a few turns, and the state does not grow over time.
 
 No clock is read: what is counted are log entries, bytes and objects.
 """
