@@ -7,7 +7,7 @@ import pytest
 from pyswarm.agent.context import own_addresses
 from pyswarm.dispatch.network_table import task_on
 from pyswarm.model import NetworkAttachment, Task, TaskState, service_spec
-from unit.node.desk import Desk
+from unit.node.control_harness import Desk
 
 CONTAINER = "0123456789ab" + "f" * 52
 

@@ -17,7 +17,7 @@ from pyswarm.model.requests import CreateNetwork, RemoveNetwork, SetAttachments
 from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
 from pyswarm.node import control
 from pyswarm.node.lookup import list_objects
-from unit.node.desk import Desk
+from unit.node.control_harness import Desk
 
 
 def attach(*networks, container="c1", node="w"):

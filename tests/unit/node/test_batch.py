@@ -23,7 +23,7 @@ from pyswarm.model.requests import (
     Together,
 )
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
-from unit.node.desk import Desk, sealed
+from unit.node.control_harness import Desk, sealed
 
 SERVICE = ServiceSpec(
     "web",

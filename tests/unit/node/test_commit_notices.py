@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyswarm.model.requests import AcquireLock
 from pyswarm.node import Wake
 from pyswarm.node.notices import HOLD_S
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 
 def write(bench: Bench, via: str, name: str) -> None:

@@ -42,7 +42,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.specs import ExternalCA
 from pyswarm.node import control, nodes
-from unit.node.desk import Desk
+from unit.node.control_harness import Desk
 
 
 def refused(desk: Desk, body: Any, error: type[SwarmError], text: str) -> None:

@@ -64,7 +64,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateVolume,
 )
-from unit.node.desk import Desk, sealed
+from unit.node.control_harness import Desk, sealed
 
 Refusal = tuple[Any, type[SwarmError], str]
 

@@ -61,7 +61,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit.node.desk import Desk, sealed
+from unit.node.control_harness import Desk, sealed
 
 IMAGE = ContainerSpec(image="nginx")
 

@@ -13,7 +13,7 @@ from pyswarm.node.membership import context
 from pyswarm.node.snapshots import SAVE_RETRY_S
 from pyswarm.raft import HardState, Ready, force_new_cluster
 from pyswarm.raft.pipeline import RETRY_SECONDS
-from unit.node.bench import Bench, Station
+from unit.node.stepped_cluster import Bench, Station
 
 
 def small_log(interval: int = 8, keep: int = 0, keep_old: int = 0) -> SwarmSpec:

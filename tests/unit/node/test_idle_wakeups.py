@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyswarm.node import SendTo, Wake
 from pyswarm.node.messages import RaftPacket
 from pyswarm.raft.message import VoteRequest
-from unit.node.bench import TICK_S, Bench, Station
+from unit.node.stepped_cluster import TICK_S, Bench, Station
 
 ELECTION_TICKS = 12
 

@@ -21,7 +21,7 @@ from pyswarm.model.requests import CreateSecret, CreateService, Together, Update
 from pyswarm.model.session import Assignments, ReportStatus
 from pyswarm.node import FromPeer, snapshots
 from pyswarm.node.turn import TURN_BYTES_MAX
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 MEGABYTE = {"A": "x" * 1_000_000}
 

@@ -8,7 +8,7 @@ from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.node import leadership
 from pyswarm.orchestrator.order import RECONCILERS
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 
 def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(

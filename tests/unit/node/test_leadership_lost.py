@@ -10,7 +10,7 @@ from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import TaskState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.node.inputs import Wake
-from unit.node.bench import Bench, Letter, Station, is_append
+from unit.node.stepped_cluster import Bench, Letter, Station, is_append
 
 WEB = CreateService(service_spec("web", image="web", replicas=2))
 

@@ -12,7 +12,7 @@ from pyswarm.node import FromPeer
 from pyswarm.node.calls import HandOver, Leave
 from pyswarm.node.messages import JoinReply, RaftPacket
 from pyswarm.raft import Role as RaftRole
-from unit.node.bench import MANAGER_TOKEN, WORKER_TOKEN, Bench, Letter
+from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Bench, Letter
 
 
 def voters(bench: Bench) -> int:

@@ -30,7 +30,7 @@ from pyswarm.model.session import OpenSession, ReportStatus, SessionRefused
 from pyswarm.node import FromPeer
 from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.raft.message import VoteRequest
-from unit.node.bench import MANAGER_TOKEN, WORKER_TOKEN, Bench, Letter, description
+from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Bench, Letter, description
 
 
 def wish(bench: Bench, name: str, role: Role) -> UpdateNode:

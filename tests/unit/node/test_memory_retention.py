@@ -36,7 +36,7 @@ from pyswarm.scheduler import Scheduler, rankings
 from pyswarm.sdk.events import Event
 from pyswarm.store import watch
 from pyswarm.web import feed
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
 

@@ -52,7 +52,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit.node.desk import Desk, sealed
+from unit.node.control_harness import Desk, sealed
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "errors.jsonl"
 _refusal = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)

@@ -13,7 +13,7 @@ from pyswarm.node import NodeRecord, manager
 from pyswarm.node.snapshots import SnapshotRestorer, SnapshotTaker, restore
 from pyswarm.raft import DiskLost
 from pyswarm.store import Store, snapshot as store_snapshot
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 
 def small_log(interval: int = 8, keep: int = 0) -> SwarmSpec:

@@ -14,7 +14,7 @@ from pyswarm.node.inputs import CallBatch
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.manager import NO_LEADER, READ_TIMEOUT_S
 from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
-from unit.node.bench import Bench, Letter, Station
+from unit.node.stepped_cluster import Bench, Letter, Station
 
 
 def service(name: str) -> CreateService:

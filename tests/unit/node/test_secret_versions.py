@@ -8,7 +8,7 @@ from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.model import ContainerSpec, SecretReference, SecretSpec, ServiceSpec, TaskSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateSecret, CreateService, UpdateSecret, UpdateService
-from unit.node.desk import Desk, sealed
+from unit.node.control_harness import Desk, sealed
 
 
 def web(id: str, name: str) -> ServiceSpec:

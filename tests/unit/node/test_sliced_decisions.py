@@ -6,7 +6,7 @@ from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.model import service_spec
 from pyswarm.model.requests import CreateService, Together
 from pyswarm.node import Wake
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 
 def stack(count: int, *more: CreateService) -> Together:

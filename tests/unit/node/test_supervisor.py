@@ -12,7 +12,7 @@ from pyswarm.orchestrator import replicated
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.scheduler import Scheduler
-from unit.node.bench import Bench
+from unit.node.stepped_cluster import Bench
 
 
 def create(name, **options):

@@ -23,7 +23,7 @@ from pyswarm.node.context import Context
 from pyswarm.node.inputs import CallBatch
 from pyswarm.store import TURN_CHANGES_MAX, Transaction
 from pyswarm.store.records import REQUEST_SECONDS
-from unit.node.bench import TICK_S, Bench, description, is_append
+from unit.node.stepped_cluster import TICK_S, Bench, description, is_append
 
 
 def service(name: str, replicas: int = 1) -> CreateService:

@@ -11,7 +11,7 @@ from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, ser
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
 
-from .desk import Desk
+from .control_harness import Desk
 
 PORTS = ["8080:80@host"]
 

@@ -21,8 +21,8 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateNode
-from unit.node import bench as bench_module
-from unit.node.bench import MANAGER_TOKEN, WORKER_TOKEN, Bench
+from unit.node import stepped_cluster as bench_module
+from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Bench
 
 SPEC = service_spec("web", image="host", stop_signal="SIGINT")
 

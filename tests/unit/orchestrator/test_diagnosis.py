@@ -28,7 +28,7 @@ async def summary(service, now=1e12, absent=()):
     return summarize(service.value, [one.value for one in await service.tasks()], now, absent)
 
 
-async def test_jobs_and_pending_tasks() -> None:
+async def test_summary_reports_job_progress_and_pending_tasks() -> None:
     labels = {"node-1": {"disk": "ssd"}}
     async with LocalSwarm(
         managers=1, workers=2, images=IMAGES, labels=labels, virtual_time=True

@@ -18,7 +18,7 @@ from pyswarm.docker.api.local import AttachedNetworks
 from pyswarm.errors import Unavailable
 from pyswarm.model import Network, NetworkAttachment, Service, TaskState, replace
 from unit.docker.api import golden_objects as made
-from unit.docker.api.door import SELF, Door
+from unit.docker.api.in_memory_api import SELF, Door
 from unit.docker.api.test_tasks import task_of
 
 

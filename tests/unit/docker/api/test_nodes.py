@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.model import NodeDescription, NodeState, Role, replace
 from pyswarm.model.requests import LeaveNode
-from unit.docker.api.door import SELF, Door
+from unit.docker.api.in_memory_api import SELF, Door
 
 
 @pytest.fixture

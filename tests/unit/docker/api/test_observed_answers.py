@@ -12,7 +12,7 @@ import pytest
 
 from pyswarm.docker.api.host_operations import NEVER_JOINED, NoManager
 from pyswarm.model import Endpoint, VirtualIP, replace
-from unit.docker.api.door import Door
+from unit.docker.api.in_memory_api import Door
 
 
 @pytest.fixture

@@ -26,8 +26,8 @@ from pyswarm.model import Node
 from pyswarm.node.manager import NO_LEADER
 from recorded import replay
 from recorded.replay import RECORDS, Replay, problems
-from unit.docker.api.door import SELF, Door
-from unit.node.desk import Desk
+from unit.docker.api.in_memory_api import SELF, Door
+from unit.node.control_harness import Desk
 
 PATHS = ("/services", "/tasks", "/nodes", "/secrets", "/configs", "/networks")
 PATH = re.compile(r"/v1\.41(/\w+)")

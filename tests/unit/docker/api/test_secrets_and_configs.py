@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from unit.docker.api.door import Door
+from unit.docker.api.in_memory_api import Door
 
 
 @pytest.fixture

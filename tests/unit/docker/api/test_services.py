@@ -10,9 +10,9 @@ import pytest
 from pyswarm.model import NodeState, TaskState, replace
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateService
-from unit.docker.api.door import Door
+from unit.docker.api.in_memory_api import Door
 from unit.docker.api.test_tasks import task_of
-from unit.node.desk import Desk
+from unit.node.control_harness import Desk
 
 
 def body(name: str = "web", **fields: Any) -> dict[str, Any]:

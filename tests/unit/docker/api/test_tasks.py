@@ -19,7 +19,7 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from unit.docker.api.door import SELF, Door
+from unit.docker.api.in_memory_api import SELF, Door
 
 
 def task_of(service: Service, id: str, **fields: Any) -> Task:

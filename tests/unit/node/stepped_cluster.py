@@ -1,4 +1,4 @@
-"""A few real nodes on a bench: every message and every write waits until the test lets it go.
+"""A few real nodes whose messages and disk writes wait until the test releases them.
 
 Nothing happens by itself. ``pump`` delivers what is not held and syncs the disks that are not held;
 ``wait`` lets time pass in ticks. So a test stops a swarm at any point it likes: an entry on the

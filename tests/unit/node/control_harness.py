@@ -1,4 +1,4 @@
-"""The control API alone: a store, and requests put to it one after the other."""
+"""The control API alone: a store, and requests applied to it one at a time."""
 
 from __future__ import annotations
 

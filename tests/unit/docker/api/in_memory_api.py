@@ -1,4 +1,4 @@
-"""The Engine API over a store in memory: what a handler asks is answered by the control desk."""
+"""The Engine API over an in-memory store, with handlers served by the control API."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from pyswarm.docker.api.rendering import Rendered
 from pyswarm.docker.api.routes import request_of, route
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
-from unit.node.desk import Desk
+from unit.node.control_harness import Desk
 
 SELF = "h7x8vzgl1229e6lmu406qc7km"
 ACTIVE = HostStatus(
