@@ -2,7 +2,7 @@
 
     python tests/released/sources.py /tmp/COMMIT/src sources.tar.xz
 
-``test_mixed.py`` runs it beside today's package.
+``test_mixed_versions.py`` runs it beside today's package.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import pytest
 
 import pyswarm
 from pyswarm.control.wire_classes import value_classes
-from released.test_mixed import FORMATS, HERE, program, release  # noqa: F401 - a fixture
+from released.test_mixed_versions import FORMATS, HERE, program, release  # noqa: F401 - a fixture
 
 PEER = HERE / "socket_peer.py"
 TODAY = Path(pyswarm.__file__).parents[1]

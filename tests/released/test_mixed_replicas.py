@@ -10,7 +10,7 @@ import trio
 
 from pyswarm import Cluster
 from released.stored import FORM_SECRET, options
-from released.test_mixed import HERE, Lives, Program, program
+from released.test_mixed_versions import HERE, Lives, Program, program
 from swarms import WAIT_S, free_ports
 
 pytestmark = pytest.mark.long

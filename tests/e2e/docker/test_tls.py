@@ -115,7 +115,7 @@ async def ping(port, pki, who="zoe", headers=b""):
         return int((await stream.receive_some()).split()[1])
 
 
-async def test_the_certificate_is_the_caller_also_through_a_follower(tmp_path, pki):
+async def test_caller_is_the_certificate_subject_even_through_a_follower(tmp_path, pki):
     seen, network = [], MemoryNetwork()
 
     def only_web(spec, request):

@@ -47,7 +47,7 @@ def credentials(cluster: Cluster) -> Any:
     return endpoint.credentials
 
 
-async def test_a_rotation_with_managers_and_a_worker(tmp_path: Path) -> None:
+async def test_root_rotation_completes_with_managers_and_a_worker(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         founder = await stack.enter_async_context(founded())
         as_manager = await founder.join_token("manager")

@@ -292,7 +292,7 @@ async def test_garbage_is_refused(tmp_path: Path) -> None:
         await still_serves(cluster, "after-garbage")
 
 
-async def test_without_a_certificate_only_joining_is_heard(tmp_path: Path) -> None:
+async def test_peer_without_a_certificate_can_only_join(tmp_path: Path) -> None:
     async with founded(tmp_path) as cluster:
         (given,) = await talk(cluster, blind_context(), RootRequest(), answers=1)
         assert isinstance(given, RootResponse)
@@ -336,7 +336,7 @@ async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
         await still_serves(cluster, "after-thieves")
 
 
-async def test_silent_callers_and_slow_senders_cost_little(
+async def test_idle_and_slow_connections_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """200 lines that say nothing, and one that says its hello byte by byte."""

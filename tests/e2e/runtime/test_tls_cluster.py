@@ -78,7 +78,7 @@ async def test_nodes_work_in_separate_event_loops() -> None:
                 assert len([line async for line in web.logs()]) == 2
 
 
-async def test_a_wrong_token_lets_nobody_in() -> None:
+async def test_wrong_join_token_is_rejected() -> None:
     async with founded() as founder:
         good = JoinToken.parse(await founder.join_token("worker"))
         wrong = str(good.rotated())

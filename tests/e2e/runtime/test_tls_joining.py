@@ -76,7 +76,7 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
             assert [len(one.payload.ciphertext) > size for one in found] == [True] * number
 
 
-async def test_a_worker_gets_no_token_to_see(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_joining_through_a_worker_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its address is that of a member; a manager's token is not shown there."""
     async with founded() as founder:
         token = await founder.join_token("worker")

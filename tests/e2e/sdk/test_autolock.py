@@ -56,7 +56,7 @@ async def test_swarm_created_with_autolock_needs_its_key_to_restart(tmp_path: Pa
         assert await cluster.unlock_key() == key
 
 
-async def test_on_rotate_off(tmp_path: Path) -> None:
+async def test_autolock_can_be_enabled_rotated_and_disabled(tmp_path: Path) -> None:
     async with one_node(state_dir=tmp_path) as cluster:
         assert await cluster.unlock_key() == ""
         assert await cluster.rotate_unlock_key() == "", "nothing to rotate"

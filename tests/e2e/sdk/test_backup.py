@@ -47,7 +47,7 @@ def tree(path: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("autolock", [False, True], ids=["open", "locked"])
-async def test_a_hot_backup_and_the_swarm_made_of_it(tmp_path: Path, autolock: bool) -> None:
+async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: bool) -> None:
     """The whole swarm burns; of one backup comes a swarm whose workers, secrets and tokens are
     those of before."""
     backup_dir, state_dir = tmp_path / "backup", tmp_path / "restored"

@@ -106,7 +106,7 @@ async def test_replicas_form_one_swarm_and_replace_a_lost_disk(tmp_path: Path) -
 
 
 @pytest.mark.long
-async def test_a_dns_name_and_a_restart_with_a_rotated_secret(
+async def test_replicas_form_by_dns_name_and_restart_with_a_rotated_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts, (port,) = ["127.0.0.1", "127.0.0.2", "127.0.0.3"], free_ports(1)

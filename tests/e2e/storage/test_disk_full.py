@@ -70,7 +70,9 @@ async def disk_error(cluster: Cluster) -> str:
     return log.disk_error
 
 
-async def test_one_manager_waits_for_room(tmp_path: Path, disks: list[Disk]) -> None:
+async def test_single_manager_resumes_after_its_full_disk_is_freed(
+    tmp_path: Path, disks: list[Disk]
+) -> None:
     """It refuses and says why, its tasks run on, and it goes on by itself when there is room; what
     was under way is not applied twice."""
     async with one_node(state_dir=tmp_path) as cluster:
@@ -141,7 +143,7 @@ async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list
         assert len(await old.services.list()) == 31
 
 
-async def test_a_disk_that_fails_is_given_up_until_the_node_starts_again(
+async def test_failed_disk_stays_unused_until_the_node_restarts(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
@@ -166,7 +168,9 @@ async def test_a_disk_that_fails_is_given_up_until_the_node_starts_again(
         assert sorted(one.name for one in await again.services.list()) == ["one", "two"]
 
 
-async def test_keys_are_wrapped_once_there_is_room(tmp_path: Path, disks: list[Disk]) -> None:
+async def test_autolock_encrypts_keys_once_the_full_disk_is_freed(
+    tmp_path: Path, disks: list[Disk]
+) -> None:
     """Three managers, one disk full while autolock is switched on: its keys follow later."""
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
         leader = await swarm.leader()

@@ -130,7 +130,7 @@ def _die(*_: object, **__: object) -> Any:
     raise KeyboardInterrupt
 
 
-async def test_requests_for_certificates_that_are_replayed() -> None:
+async def test_replayed_certificate_requests_are_rejected() -> None:
     """The same join again is the same node until that node has shown its certificate, and nobody's
     after it was removed; a member's request, said by another member, names that other one."""
     async with founded() as founder:
@@ -189,7 +189,7 @@ async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
         await leader.configs.create("still-served", b"x")
 
 
-async def test_a_removed_managers_directory_brings_nobody_back(tmp_path: Path) -> None:
+async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: Path) -> None:
     """Neither as it was left, nor a copy from when it was a manager: its certificate is refused,
     and its vote counts nowhere."""
     async with managers(None, None) as (first, second):
@@ -235,7 +235,9 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
 # -- strangers
 
 
-async def test_a_thousand_connections_that_say_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_thousand_idle_connections_do_not_block_peers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """They hold so many places and no more; who has something to say gets in all the same."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < 2000:

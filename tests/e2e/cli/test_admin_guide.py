@@ -261,7 +261,7 @@ def test_a_swarm_is_locked_and_rotates_its_keys(run):
     assert before != run("swarm ca --rotate") == run("swarm ca")
 
 
-def test_a_manager_without_a_quorum_says_so_and_can_be_backed_up(run):
+def test_manager_without_quorum_suggests_stale_reads_and_can_be_backed_up(run):
     run(f"service create --name web {FAST} nginx")
     run.join("manager2", "manager")
     eventually(lambda: "Reachable" in run("node ls --format '{{.ManagerStatus}}'"))
@@ -280,7 +280,7 @@ def test_a_manager_without_a_quorum_says_so_and_can_be_backed_up(run):
     assert run("service ls --format '{{.Name}}'") == "web"
 
 
-def test_a_command_says_what_it_waits_for(run):
+def test_waiting_command_reports_what_it_waits_for(run):
     def first_notice(line):
         pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
         with subprocess.Popen(run.argv(line), **pipes) as process:

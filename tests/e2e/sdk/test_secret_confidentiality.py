@@ -34,7 +34,9 @@ def shown(thing: Any) -> str:
     return f"{thing!r} {thing!s} {getattr(thing, 'value', None)!r}"
 
 
-async def test_a_secret_is_nowhere_else(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_secret_appears_in_no_file_log_event_or_listing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.DEBUG)
     seen: list[str] = []
     async with LocalSwarm(1, 1, executor="process", state_dir=tmp_path) as swarm:
