@@ -39,7 +39,7 @@ from pyswarm.model.session import (
     ToAgent,
 )
 from pyswarm.model.states import DESIRED_STATES, TaskState
-from unit.agent.world import LEADER, make_task
+from unit.agent.harness import LEADER, make_task
 
 TASKS = 6
 STEPS_WILD, STEPS_HEALED_MAX = 120, 2000

@@ -43,7 +43,7 @@ from pyswarm.model.specs import ConfigReference, ContainerSpec, Healthcheck, Sec
 from pyswarm.model.states import TaskState
 from pyswarm.testing.executors import CallableBehaviours, ShellBehaviours
 from swarms import until
-from unit.agent.world import LEADER, make_task
+from unit.agent.harness import LEADER, make_task
 
 Op = Operation
 DESCRIPTION = NodeDescription(hostname="node-1")

@@ -8,7 +8,7 @@ from pyswarm.agent import TaskFile, TaskRejected, parse_environment, task_contex
 from pyswarm.model.objects import Endpoint, NetworkAttachment, Task
 from pyswarm.model.specs import AttachmentSpec, ContainerSpec, EndpointSpec, PortConfig, TaskSpec
 from pyswarm.model.states import Protocol, PublishMode
-from unit.agent.world import make_task
+from unit.agent.harness import make_task
 
 WEB = PortConfig(80, 8080)
 DNS = PortConfig(53, 5353, Protocol.UDP, PublishMode.HOST)

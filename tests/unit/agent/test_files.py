@@ -10,7 +10,7 @@ from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.session import Dependency, Plain
 from pyswarm.model.specs import ConfigReference, ContainerSpec, SecretReference
 from pyswarm.model.states import TaskState
-from unit.agent.world import World, make_task, performed
+from unit.agent.harness import World, make_task, performed
 
 
 @pytest.mark.parametrize(

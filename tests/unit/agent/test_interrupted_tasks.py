@@ -7,7 +7,7 @@ import pytest
 from pyswarm.agent import Exited, Operation, Started, Stop, Tick
 from pyswarm.model.states import TaskState
 
-from .world import World, make_task, performed, saved
+from .harness import World, make_task, performed, saved
 
 
 def restarted(stop: Stop, *, has_started: bool = True) -> World:

@@ -18,7 +18,7 @@ from pyswarm.model.session import (
     SessionOpened,
     SessionRefused,
 )
-from unit.agent.world import LEADER, OTHER, World, make_task, opened
+from unit.agent.harness import LEADER, OTHER, World, make_task, opened
 
 THIRD = ManagerAddress("m3", "10.0.0.3:2377")
 ALL = (LEADER, OTHER, THIRD)

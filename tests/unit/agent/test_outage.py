@@ -16,7 +16,7 @@ from pyswarm.agent import (
 from pyswarm.machine import Effect
 from pyswarm.model.objects import Node
 from pyswarm.model.session import OpenSession, SessionOpened, SessionRefused
-from unit.agent.world import LEADER, OTHER, World
+from unit.agent.harness import LEADER, OTHER, World
 
 TRUST = "TLS: certificate verify failed"
 

@@ -20,7 +20,7 @@ from pyswarm.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.states import DESIRED_STATES, TaskState
-from unit.agent.world import World, make_task, performed, reports, saved
+from unit.agent.harness import World, make_task, performed, reports, saved
 
 S, Op = TaskState, Operation
 

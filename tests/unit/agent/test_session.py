@@ -36,7 +36,7 @@ from pyswarm.model.session import (
 )
 from pyswarm.model.specs import NetworkSpec
 from pyswarm.model.states import TaskState
-from unit.agent.world import LEADER, OTHER, World, make_task, opened, performed, reports, sent
+from unit.agent.harness import LEADER, OTHER, World, make_task, opened, performed, reports, sent
 
 
 def tick_until(world: World, kind: type, limit: float = 60.0) -> float:

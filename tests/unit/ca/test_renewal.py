@@ -1,4 +1,4 @@
-"""When certificates are renewed, and what the package loads."""
+"""When certificates are renewed, and which modules the package imports."""
 
 from __future__ import annotations
 

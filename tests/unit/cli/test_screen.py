@@ -1,4 +1,4 @@
-"""The progress of an update as a bar: characters where the output is piped, rich in a terminal."""
+"""Update progress as a bar: plain characters when piped, and rich output in a terminal."""
 
 from __future__ import annotations
 

@@ -213,7 +213,7 @@ def test_a_missing_secret_file_can_be_a_warning():
     assert "/app/key: no such file" in warning
 
 
-async def test_what_the_docker_cli_deployed_shows_no_difference(tmp_path):
+async def test_stack_deployed_by_the_docker_cli_shows_no_difference(tmp_path):
     file = tmp_path / "compose.yaml"
     file.write_text("services: {app: {image: x, tmpfs: /run}}")
     stack = load_stack("s", **sources(file.read_text()))

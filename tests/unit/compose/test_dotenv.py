@@ -1,4 +1,4 @@
-"""Files with variables for stack files."""
+"""Parsing ``.env`` files that provide variables for stack files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_dotenv_values_are_parsed(line: str, value: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["A B=c", "=c", "A='b", 'A="b', "A='b'c", "A=$5", "A b"])
-def test_a_wrong_line_is_named_and_not_shown(line: str) -> None:
+def test_invalid_line_is_reported_by_number_without_its_content(line: str) -> None:
     with pytest.raises(InvalidArgument, match=r"^\.env:3: ") as refused:
         read_dotenv(f"A='1\n2'\n{line}\nC=d", ".env", {})
     assert line not in str(refused.value)

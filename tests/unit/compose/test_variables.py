@@ -1,4 +1,4 @@
-"""Variables in values, in all their forms."""
+"""Variable interpolation in all its forms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The DNS server, asked over real sockets. The test has a server of its own for other names."""
+"""The DNS server over real sockets, with a local upstream server for external names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What one node is sent: everything once, then differences, and only the secrets it needs."""
+"""A node is sent its full assignments once, then differences, and only the secrets it needs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files that people write become nodes, with libyaml and without."""
+"""Parsing hand-written documents into nodes, with and without libyaml."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One executor, one node."""
+"""An executor belongs to exactly one node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each checker is shown what it must find, and what it must let pass."""
+"""Each invariant checker detects violations and accepts valid states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each rule of a service's life finds what breaks it, and nothing else."""
+"""Each invariant about a service's tasks detects its violations and nothing else."""
 
 from __future__ import annotations
 

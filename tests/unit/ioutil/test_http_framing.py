@@ -1,4 +1,4 @@
-"""HTTP over a stream in memory, in virtual time: order, bounds, and what bad clients get."""
+"""HTTP over an in-memory stream in virtual time: ordering, limits and misbehaving clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls across loops: values, errors, cancellation both ways, and the end."""
+"""Calls across event loops: results, errors, cancellation in both directions, and shutdown."""
 
 from __future__ import annotations
 

@@ -87,7 +87,7 @@ def put(spec: Any, above: list[str], last: str, value: Any) -> Any:
     return attrs.evolve(spec, **{name: put(getattr(spec, name), rest, last, value)})
 
 
-def test_groups_keep_what_is_not_named() -> None:
+def test_keyword_groups_keep_the_fields_that_are_not_named() -> None:
     """Of a group of keywords only the named part changes."""
     new = changed(FULL, {"update_parallelism": 4})
     assert (new.update.parallelism, new.update.delay) == (4, 3.0)

@@ -1,4 +1,4 @@
-"""Plain data for the log and the wire."""
+"""Encoding model objects as plain data for the log and the network."""
 
 from __future__ import annotations
 

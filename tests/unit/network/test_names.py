@@ -176,7 +176,7 @@ def test_a_hosts_table_agrees_with_dns_after_every_change(
         assert sorted(table.text().splitlines()) == sorted(expected)
 
 
-def test_the_line_limit_of_a_hosts_table_keeps_the_services(view: NetworksView) -> None:
+def test_hosts_table_at_its_line_limit_keeps_the_service_names(view: NetworksView) -> None:
     many = tuple(task("db", n, f"10.1.{n // 250}.{n % 250}") for n in range(LINES_MAX // 2 + 9))
     view.learn([NetworkNews("back", members=many)])
     lines = HostsTable(Names(view), Asker(("back", "front"))).text().splitlines()

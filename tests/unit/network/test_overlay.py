@@ -1,4 +1,4 @@
-"""What a node's kernel must have to carry the networks of its tasks."""
+"""The kernel configuration that a node needs for the overlay networks of its tasks."""
 
 from __future__ import annotations
 

@@ -90,7 +90,7 @@ def test_a_task_that_was_not_reached_comes_after_the_others() -> None:
     assert balancer.choose(now=11.0) == TARGETS[0]
 
 
-def test_connections_outlive_the_rule() -> None:
+def test_connection_counts_outlive_a_rule_change() -> None:
     balancer = Balancer(TARGETS[:1])
     balancer.choose()
     balancer.use(TARGETS[1:])

@@ -465,7 +465,7 @@ def test_files_that_exist_are_accepted() -> None:
         desk.ask(CreateService(wrong))
 
 
-def test_a_job_runs_anew_when_it_is_updated() -> None:
+def test_updating_a_job_starts_a_new_run() -> None:
     desk = Desk()
     job = desk.ask(CreateService(web(mode=ReplicatedJob(1, 1))))
     assert job.job_status.iteration == 0

@@ -1,4 +1,4 @@
-"""What a service's state means: a table of stores and outcomes, without a swarm."""
+"""The convergence outcome for each service state, tested on stores without a swarm."""
 
 from __future__ import annotations
 

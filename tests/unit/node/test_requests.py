@@ -72,7 +72,7 @@ def test_a_request_is_forwarded_once() -> None:
     assert body not in bench["m2"].replies
 
 
-def test_only_managers_forward() -> None:
+def test_only_managers_may_forward_requests() -> None:
     bench = Bench.formed(1, 1)
     request = ForwardRequest(1, _request(bench["w1"]))
     bench.step("m1", FromPeer(bench["w1"].identity, "w1", request))

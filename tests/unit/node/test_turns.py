@@ -1,4 +1,4 @@
-"""Turns that fail, turns that are too large, and what is remembered of requests."""
+"""Turns that fail or are too large, and the records that deduplicate requests."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_requests_arriving_during_a_turn_share_the_next_one() -> None:
     assert len(set(versions)) == 2
 
 
-def test_a_session_begins_with_what_its_own_turn_changed() -> None:
+def test_new_session_includes_the_changes_of_its_own_turn() -> None:
     """A node that registers as it was, while its first task of a network is placed, hears of it."""
     bench = Bench.formed(1, workers=1)
     network = bench.ask("m1", CreateNetwork(NetworkSpec(name="back")))
@@ -174,7 +174,7 @@ def test_records_of_requests_expire() -> None:
     assert store.get("request", "new") is not None
 
 
-def test_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_is_rejected_when_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leadership, "QUEUE_MAX", 3)
     bench = Bench.formed(1)
     bench["m1"].is_disk_held = True

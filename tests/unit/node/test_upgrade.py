@@ -1,4 +1,4 @@
-"""Managers of two versions in one swarm: nobody writes what one of them could not read."""
+"""Managers of two versions in one swarm: nothing is written that an older one cannot read."""
 
 from __future__ import annotations
 

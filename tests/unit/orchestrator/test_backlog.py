@@ -1,4 +1,4 @@
-"""The backlog against a set that is sorted whenever it is asked."""
+"""The backlog, compared with a set that is sorted on every query."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A task that fails again and again waits longer each time, and says so."""
+"""A task that fails repeatedly is restarted with a growing delay, which is reported."""
 
 from __future__ import annotations
 

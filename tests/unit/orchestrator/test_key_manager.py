@@ -1,4 +1,4 @@
-"""The secret of encrypted networks: a new one every twelve hours, as long as there are any."""
+"""The key of encrypted networks is rotated every twelve hours while any such network exists."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ def test_a_refused_request_leaves_nothing() -> None:
     leases.check_ports(tx, publishing("other", 8080).spec, "")
 
 
-def test_choosing_leases_nothing_until_it_is_written() -> None:
+def test_chosen_leases_are_not_held_until_written() -> None:
     store = founded()
     leases = Leases.rebuild(store)
     tx = begin(store)
@@ -93,7 +93,7 @@ def test_choosing_leases_nothing_until_it_is_written() -> None:
     assert state(leases) == before
 
 
-def test_a_refused_choice_gives_back_what_it_had_taken() -> None:
+def test_rejected_choice_releases_its_partial_leases() -> None:
     store = founded()
     leases = Leases.rebuild(store)
     before = state(leases)

@@ -85,7 +85,7 @@ def test_a_new_node_gets_nothing_until_something_is_placed() -> None:
     assert on(world, service_id) == {"n1": 2, "n2": 2, "n3": 2}
 
 
-def test_a_forced_update_evens_out_what_joining_did_not() -> None:
+def test_forced_update_rebalances_tasks_onto_new_nodes() -> None:
     """Guide, "docker service update --force": nothing in the spec changed, every task moves."""
     world = World(2)
     service_id = world.create(a_spec(replicas=6))

@@ -1,4 +1,4 @@
-"""What is written when a job on a schedule is due: a run, or a number of missed ones."""
+"""A scheduled job that is due either starts a run or records missed runs."""
 
 from __future__ import annotations
 

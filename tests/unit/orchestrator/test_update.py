@@ -424,7 +424,7 @@ def test_registry_credentials_alone_replace_nothing_that_has_its_image() -> None
 @pytest.mark.parametrize(
     "restart", [RestartPolicy(RestartCondition.NONE), RestartPolicy(delay=0.1, max_attempts=1)]
 )
-def test_registry_credentials_alone_start_what_was_refused_its_image(
+def test_new_registry_credentials_restart_tasks_whose_pull_was_denied(
     restart: RestartPolicy,
 ) -> None:
     world = World(3)

@@ -188,7 +188,7 @@ def test_a_follower_reverts_a_change_that_is_cut_off_its_log() -> None:
     assert cluster[2]._s.members == frozenset({1, 2, 3, 4, 5})
 
 
-def test_a_removed_member_is_told() -> None:
+def test_removed_member_is_notified() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster[1].propose_membership(RemoveMember(3))

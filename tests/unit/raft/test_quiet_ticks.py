@@ -1,4 +1,4 @@
-"""Ticks that only count may be given late and together."""
+"""Ticks that only advance a counter may be delivered late and in batches."""
 
 from __future__ import annotations
 

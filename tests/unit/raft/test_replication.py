@@ -389,7 +389,7 @@ def test_restart_keeps_everything_that_was_synced() -> None:
     assert cluster.nodes[leader].commands == [b"a", b"b"]
 
 
-def test_heartbeats_never_commit_what_is_not_there() -> None:
+def test_heartbeat_never_commits_beyond_the_followers_log() -> None:
     """A leader names what was acknowledged to it: a log that ends before has lost something."""
     cluster = LocalRaft(3)
     cluster[1].step(Heartbeat(1, 2, 5, EPOCH, 99, 1))

@@ -1,4 +1,4 @@
-"""Events as JSON, one in a line."""
+"""Events are logged as JSON, one per line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Drivers of secrets and configs: what may be a payload, and what is a mistake."""
+"""Secret and config drivers: valid and invalid payload types."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who gets contested room: the order of the queue, kept and reserved room, victims and moves."""
+"""Contention for resources: queue order, kept and reserved capacity, preemption and moves."""
 
 import random
 from collections import Counter

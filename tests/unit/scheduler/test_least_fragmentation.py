@@ -32,7 +32,7 @@ def test_a_task_without_gpus_leaves_the_cpus_that_gpus_need():
 
 
 @pytest.mark.parametrize(("cpus_per_gpu", "expected"), [(1, "small"), (8, "large")])
-def test_what_a_gpu_needs_is_learnt_from_the_running_tasks(cpus_per_gpu, expected):
+def test_resources_needed_per_gpu_are_learned_from_running_tasks(cpus_per_gpu, expected):
     nodes = [
         node("first", cpus=8, generic={"gpu": 1}),
         node("small", cpus=8, generic={"gpu": 1}),

@@ -23,7 +23,7 @@ def made(*services: dict[str, Any], **more: Any) -> Any:
     return parse_plan({"nodes": NODES, "services": list(services), **more}).run()
 
 
-def test_says_what_each_node_is_missing() -> None:
+def test_explanation_says_what_each_node_lacks() -> None:
     existing = [{"service": "old", "node": "node-3", "reserve_cpu": 3.5}]
     answer = made(
         {"name": "web", "reserve_cpu": 2.0, "constraints": ["node.role==worker"]}, existing=existing

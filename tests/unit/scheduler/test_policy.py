@@ -1,4 +1,4 @@
-"""What managers place by: named or given, and refused at once where it cannot work."""
+"""Scheduler settings of managers: given by name or as objects, and validated up front."""
 
 from __future__ import annotations
 

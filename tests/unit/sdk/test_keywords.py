@@ -36,7 +36,7 @@ def test_without_a_near_keyword_the_hint_lists_them() -> None:
     assert caught.value.hint == "It accepts url, write, certificates, secret."
 
 
-def test_typed_keywords_agree_with_what_reads_them() -> None:
+def test_typed_keywords_match_the_accepted_parameters() -> None:
     assert {*JoinOptions.__annotations__} <= {*inspect.signature(Cluster.init).parameters}
     assert {*options.NodeChanges.__annotations__} == {*attrs.fields_dict(NodeSpec)}
     assert {*options.NetworkOptions.__annotations__, "name"} == {*attrs.fields_dict(NetworkSpec)}

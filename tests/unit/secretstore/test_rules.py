@@ -1,4 +1,4 @@
-"""Names, sizes and Docker's sentences (spec: secrets-configs, 1)."""
+"""Name and size rules, with Docker's error messages (spec: secrets-configs, 1)."""
 
 from __future__ import annotations
 

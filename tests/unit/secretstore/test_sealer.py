@@ -1,4 +1,4 @@
-"""A sealed payload: opens under its key alone, shows nothing, cannot be exchanged."""
+"""A sealed payload opens only with its key, reveals nothing and cannot be swapped."""
 
 from __future__ import annotations
 

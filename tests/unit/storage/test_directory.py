@@ -1,4 +1,4 @@
-"""A node's directory as a whole: the lock, locking with an unlock key, a log that goes."""
+"""A node's state directory: the process lock, autolock, and dropping the log."""
 
 from __future__ import annotations
 

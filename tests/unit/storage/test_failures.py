@@ -1,4 +1,4 @@
-"""A full disk refuses and recovers; a failing one stops. Nothing in between counts as written."""
+"""A full disk rejects writes and recovers; a failing disk stops. No partial write counts."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_a_failing_disk_stops_the_storage(tmp_path) -> None:
     assert found.entries == entries(1, 3)
 
 
-def test_a_gap_is_refused(tmp_path) -> None:
+def test_gap_in_entry_indexes_is_rejected(tmp_path) -> None:
     log = Log(tmp_path)
     log.put(batch(*entries(1, 3), term=1))
     assert "ends at 3" in str(log.write(batch(entry(5))))

@@ -189,7 +189,7 @@ async def test_read_failure_names_the_file(tmp_path, name) -> None:
     os.close(hold(tmp_path / "lock"))  # nobody holds on to it
 
 
-async def test_torn_ends_are_noted(tmp_path) -> None:
+async def test_torn_tails_are_reported_in_the_recovery_notes(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     disk.save("task/t1", b"x" * 100)

@@ -21,7 +21,7 @@ def opened(tmp_path, sealed=True) -> StateFile:
     return StateFile(tmp_path / "state", ring, DiskThread(lambda job: job()), files=files)
 
 
-def test_saved_names_come_back(tmp_path) -> None:
+def test_saved_values_are_recovered(tmp_path) -> None:
     state = opened(tmp_path)
     assert state.names() == [] and state.load("a") is None
     answers = Answers()

@@ -114,7 +114,7 @@ def test_tasks_share_their_spec_when_the_service_is_deleted_in_the_entry() -> No
     assert len({id(task.spec) for task in follower.tasks() if task.id != "late"}) == 1
 
 
-def test_reasons_survive() -> None:
+def test_change_reasons_survive_encoding() -> None:
     leader, follower = _pair()
     tx = leader.begin(2, 101.0)
     tx.delete("service", SERVICE, Reason("because", ("x", 1, 2.5)))

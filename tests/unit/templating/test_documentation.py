@@ -1,4 +1,4 @@
-"""The numbers and names of docs/templating.md hold."""
+"""The limits and function names in docs/templating.md match the code."""
 
 from __future__ import annotations
 

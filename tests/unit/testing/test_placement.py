@@ -1,4 +1,4 @@
-"""Fleets and assertions about placement: what they let pass, and what their failures tell."""
+"""Fleets and placement assertions: when they pass, and what their failure messages say."""
 
 from __future__ import annotations
 

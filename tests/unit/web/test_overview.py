@@ -1,4 +1,4 @@
-"""The rows of the dashboard follow the objects, and say what is wrong."""
+"""The dashboard's rows follow the objects and report their problems."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of docs/docker.md say what the code does."""
+"""The tables in docs/docker.md match the code."""
 
 from __future__ import annotations
 

@@ -131,7 +131,7 @@ def test_an_older_engine_is_given_the_previous_spec_by_its_client(mirror: Mirror
         (CreateConfig(ConfigSpec("a"), unsealed(b"x")), (1, 30)),
     ],
 )
-def test_what_an_older_engine_lacks_is_refused_by_name(
+def test_features_missing_in_an_older_engine_are_rejected_by_name(
     mirror: Mirror, request_: Any, since: tuple[int, int]
 ) -> None:
     call = call_for(request_, mirror)

@@ -1,4 +1,4 @@
-"""A Docker swarm read out of recorded answers of its engine, and changes written back."""
+"""Mirroring a Docker swarm from recorded Engine responses, and writing changes back."""
 
 from __future__ import annotations
 

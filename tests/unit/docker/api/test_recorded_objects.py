@@ -1,4 +1,4 @@
-"""Every recorded refusal of services, tasks, nodes, secrets, configs and networks, in memory.
+"""Recorded errors for services, tasks, nodes, secrets, configs and networks, replayed in memory.
 
 Over sockets they are made again in tests/recorded/test_errors.py; here a failure is quickly found.
 """

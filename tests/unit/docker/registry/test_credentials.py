@@ -1,4 +1,4 @@
-"""Credentials of the docker CLI: its file, helpers and variable, and what is wrong with them."""
+"""Docker CLI credentials from its config file, helpers and environment, and their errors."""
 
 from __future__ import annotations
 

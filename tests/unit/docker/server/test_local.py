@@ -1,4 +1,4 @@
-"""Tasks of a node as containers: what their health checks have said so far."""
+"""A node's tasks shown as containers: health status and command."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pyswarm.model import ContainerSpec, NodeDescription, TaskState
 from pyswarm.model.engine import Image
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.specs import Healthcheck
-from unit.agent.world import make_task
+from unit.agent.harness import make_task
 
 CHECKED = ContainerSpec("host", healthcheck=Healthcheck(("CMD", "look"), interval=1.0))
 

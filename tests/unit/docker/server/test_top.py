@@ -1,4 +1,4 @@
-"""A task's rows of the host's table of processes."""
+"""A task's rows are selected from the host's process table."""
 
 from __future__ import annotations
 

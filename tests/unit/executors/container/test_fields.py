@@ -1,4 +1,4 @@
-"""What engines do with each field: the page shows what the code declares, and the code refuses."""
+"""Field support per engine: the documentation matches the code, and the code enforces it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How far a pull is, from what engines say: the lines are dockerd 20.10's and Podman 4.3's."""
+"""Pull progress, computed from the output of dockerd 20.10 and Podman 4.3."""
 
 from __future__ import annotations
 

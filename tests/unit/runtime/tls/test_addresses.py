@@ -1,4 +1,4 @@
-"""Where to listen and what to advertise, with Docker's sentences."""
+"""Listen and advertise addresses, with Docker's error messages."""
 
 from __future__ import annotations
 

@@ -130,7 +130,7 @@ async def test_broken_connection_is_reported_and_reopened() -> None:
         b.door.close()
 
 
-async def test_a_message_reaches_the_node_it_is_for_or_nobody() -> None:
+async def test_message_is_delivered_only_to_the_intended_node() -> None:
     """Whoever listens at an address: without the right certificate it hears nothing."""
     async with peers(Peer("a"), Peer("thief")) as (a, thief):
         assert a.door.send(thief.door.addr, Heartbeat("secret"), "b")

@@ -1,4 +1,4 @@
-"""An agent with a leader and an executor made of plain calls, for the tests beside this file."""
+"""An agent with a fake leader and a fake executor, for the tests in this directory."""
 
 from __future__ import annotations
 
