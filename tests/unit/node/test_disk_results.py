@@ -1,5 +1,5 @@
-"""What a manager does about its disk's answers: snapshots saved ahead, writes refused, keys
-wrapped; and what a swarm that was forced to begin anew makes of its managers."""
+"""How a manager handles disk results (saved snapshots, failed writes and key wrapping), and what
+happens to the other managers when a new cluster is forced."""
 
 from __future__ import annotations
 

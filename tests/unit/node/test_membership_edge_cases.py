@@ -1,5 +1,5 @@
-"""Members in odd situations: each ends as a member or with a typed error, and nobody speaks for
-somebody else."""
+"""Membership edge cases: each ends in membership or a typed error, and no node can impersonate
+another."""
 
 from __future__ import annotations
 

@@ -148,7 +148,7 @@ def test_failure_counts_only_within_the_monitor_period(after: float, counts: boo
     assert (state(world) is UpdateState.PAUSED) is counts
 
 
-def test_monitor_period_has_dockers_defaults() -> None:
+def test_default_monitor_period_is_30_s_for_updates_and_5_s_for_rollbacks() -> None:
     world = begin(1)
     start = world.now
     world.change(WEB, image="app:2")

@@ -1,5 +1,5 @@
-"""A learner whose first round of catching up took too long, in a cluster where nothing is written
-afterwards: it must still be found caught up (dissertation, 4.2.1)."""
+"""A learner whose first catch-up round was slow must still be recognized as caught up in a cluster
+without further writes (dissertation, 4.2.1)."""
 
 from __future__ import annotations
 

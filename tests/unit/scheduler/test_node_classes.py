@@ -56,7 +56,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         ("node.ip==10.0.1.1", "n257", 2),
     ],
 )
-def test_new_constraint_is_evaluated_once_per_node_class(
+def test_new_constraint_is_evaluated_on_few_nodes_and_cached(
     constraint: str, node: str, looked_at: int, asked: list[str]
 ) -> None:
     scheduler = Scheduler()

@@ -85,7 +85,7 @@ def test_a_group_larger_than_a_segment_cannot_be_cut_unnoticed(tmp_path, sealed)
     stops(tmp_path, DamagedRecords, sealed=sealed, segment_bytes=1024)
 
 
-def test_older_segment_ending_mid_record_recovers_its_whole_groups(tmp_path, sealed) -> None:
+def test_older_version_segment_may_end_mid_record_only_if_zero_padded(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()
     header = attrs.evolve(decode_header(whole, SEGMENT, ""), reserved=0)

@@ -1,5 +1,5 @@
-"""What a node itself holds, as clients see it: containers, images, volumes, logs. Texts as recorded
-(golden/transcripts.jsonl 773-1336, errors.jsonl) and of newer engines."""
+"""Node-local endpoints: containers, images, volumes and logs. The messages are those recorded
+(golden/transcripts.jsonl 773-1336, errors.jsonl) and those of newer engines."""
 
 from __future__ import annotations
 

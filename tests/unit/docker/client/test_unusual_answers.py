@@ -1,5 +1,4 @@
-"""What engines, registries and the kernel may answer by their documents, where it is easily
-forgotten."""
+"""Documented but easily overlooked responses of engines, registries and the kernel."""
 
 from __future__ import annotations
 
