@@ -21,7 +21,7 @@ from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
-from pyswarm.errors import InvalidArgument, NotFound, SwarmError
+from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 
 if TYPE_CHECKING:
     from pyswarm.docker.client.engine import EngineClient
@@ -143,7 +143,11 @@ def execute(
         execution = await execs.execute(client, await _container_id(client, reference), command)
         waiting_for("")
         with _raw_terminal() if tty and interactive else nullcontext():
-            return await _relay(execution, command)
+            code = await _relay(execution, command)
+        if execution.error is not None:
+            message = f"the command's exit code is unknown: {execution.error}"
+            raise Unavailable(message, hint=execution.error.hint, outcome="unknown")
+        return code
 
     with _naming_other_nodes(control, reference):
         sys.exit(_with_engine(control, run))

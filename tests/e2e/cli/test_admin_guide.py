@@ -296,3 +296,17 @@ def test_waiting_command_reports_what_it_waits_for(run):
         assert first_notice("ls") == f"Waiting for an answer from {run.root}/manager1.\n"
     finally:
         run.processes["manager1"].send_signal(signal.SIGCONT)
+
+
+def test_exec_says_that_its_daemon_was_lost(run):
+    run(f"service create --name web {FAST} nginx")
+    argv = run.argv("exec web sh -c 'echo started; sleep 100'")
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(argv, **pipes) as process:
+        try:
+            assert process.stdout.readline() == "started\n"
+            run.stop("manager1", signal.SIGKILL)
+            _, errors = process.communicate(timeout=GUARD_S)
+        finally:
+            process.kill()
+    assert process.returncode == 1 and "exit code is unknown" in errors

@@ -55,6 +55,8 @@ class ContainerExecution:
     def __init__(self, client: EngineClient, path: str, command: Command) -> None:
         self.pid: int = 0
         self.exit_code: int | None = None
+        self.error: SwarmError | None = None
+        """Why the engine could not report the exit code, which is then ``CANNOT_RUN``."""
         self._client = client
         self._path = path
         self._command = command
@@ -111,6 +113,7 @@ class ContainerExecution:
                 await self._inspect()
         except SwarmError as error:
             logger.info("a command in a container: %s", error)
+            self.error = error
             self._end(CANNOT_RUN)
 
     async def read(self) -> tuple[str, bytes] | None:
