@@ -74,11 +74,12 @@ ARGUMENT_BYTES = Limit(
 """Arguments pass through the Raft log, as a secret."""
 
 RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
-"""The most bytes that a log file needs for a line itself, and for one byte of output, as JSON."""
+"""Upper bounds for a JSON log file: the overhead of one line, and the size of one escaped byte of
+output."""
 
-ERROR_CHARACTERS = 2000  # of the end of stderr, in the error for a process that sent no reply
+ERROR_CHARACTERS = 2000  # how much of the end of stderr an error quotes if there was no reply
 
-_FIXED = (
+_RESERVED_KEYWORDS = (
     *("mode", "replicas", "max_concurrent", "schedule", "timezone", "overlap", "pause_after"),
     *("command", "function", "restart", "update", "rollback", "log_driver"),
 )
@@ -128,7 +129,7 @@ class Job:
         if type(self.retries) is not int or self.retries < 0:
             raise InvalidArgument(f"retries must be 0 or more, not {shown(self.retries)}")
         for keyword in self.options:
-            if keyword.startswith(_FIXED):
+            if keyword.startswith(_RESERVED_KEYWORDS):
                 raise InvalidArgument(
                     f"{keyword} cannot be used with run() or call(), which run one task once",
                     hint="use services.create for other kinds of jobs",
@@ -145,7 +146,7 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
         )
     attempt = _Attempt(cluster, job)
 
-    async def insist() -> CompletedRun:
+    async def run_with_retries() -> CompletedRun:
         await cluster._backend.wait_cleaned_up()  # an earlier job may still hold a port or a quota
         for _ in range(job.retries):
             try:
@@ -158,7 +159,7 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
         why = f": {attempt.obstacle}" if attempt.obstacle else ""
         return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{why}")
 
-    return await with_timeout(insist, job.timeout, late)
+    return await with_timeout(run_with_retries, job.timeout, late)
 
 
 @attrs.define
@@ -228,7 +229,7 @@ class _Attempt:
     async def _wait(self, service: str, version: int) -> CompletedRun:
         while True:
             task, node = await self.cluster._wait_for_job(service, version, self.obstacle)
-            if _is_over(task):
+            if _has_finished(task):
                 self.obstacle = ""
                 return await _result(TaskHandle(self.cluster._backend, task), node)
             self.obstacle = task.err
@@ -304,7 +305,7 @@ async def wait_for_task(
         if (job := store.by_name("service", service) or store.service(service)) is None:
             raise FailedPrecondition("the job's service was removed before it had finished")
         task = min(store.tasks_of_service(job.id), key=attrgetter("created_at"), default=None)
-        if task is None or (not _is_over(task) and task.err == error):
+        if task is None or (not _has_finished(task) and task.err == error):
             return None
         node = store.node(task.node_id)
         return task, (node.hostname if node else "") or task.node_id
@@ -312,7 +313,7 @@ async def wait_for_task(
     return await member.wait_until(look)
 
 
-def _is_over(task: Task) -> bool:
+def _has_finished(task: Task) -> bool:
     return task.state > TaskState.RUNNING or task.desired_state >= TaskState.SHUTDOWN
 
 
@@ -339,7 +340,7 @@ async def _result(task: TaskHandle, node: str) -> CompletedRun:
     except Unavailable as error:
         raise _lost(node, "its output could not be read") from error
     stdout, stderr = streams.values()
-    may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _bytes_before_loss(task.value)
+    may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _rotation_threshold(task.value)
     return CompletedRun(
         task.exit_code,
         stdout.text(),
@@ -352,9 +353,9 @@ async def _result(task: TaskHandle, node: str) -> CompletedRun:
     )
 
 
-def _bytes_before_loss(task: Task) -> float:
-    """Return the least that the task's log holds once it has dropped lines because of the caller's
-    own ``log_options``. Those limit both streams together."""
+def _rotation_threshold(task: Task) -> float:
+    """Return the minimum size of the task's log once the caller's ``log_options`` have made it drop
+    lines. Those options limit both streams together."""
     options = task.spec.log_driver.options if task.spec.log_driver is not None else {}
     if "max-size" not in options and "max-file" not in options:
         return inf
@@ -371,7 +372,7 @@ class _Tail:
         self._data = bytearray()
         self.is_truncated = False
         self.logged_bytes = 0
-        """The most that all lines of the stream can have taken in a log file."""
+        """An upper bound for the bytes that the stream's lines occupy in a log file."""
 
     def add(self, line: bytes) -> None:
         self._data += line + b"\n"
@@ -426,14 +427,14 @@ class FunctionCaller(ApiObject):
         known = _importable(function, name) if callable(function) else None
         files = _argument_files(name, known, args, kwargs)
         job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), files=files)
-        return _returned(name, known, await run_job(self._cluster, job))
+        return _decode_reply(name, known, await run_job(self._cluster, job))
 
     def __repr__(self) -> str:
         return "<FunctionCaller>"
 
 
 def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:
-    """Return ``function`` if its name leads to it, which that of a bound method does not."""
+    """Return ``function`` if it can be imported by its name. A bound method cannot."""
     module, _, path = name.partition(":")
     found: object = sys.modules.get(module)
     for part in path.split("."):
@@ -458,7 +459,7 @@ def _argument_files(
     return {ARGUMENTS_FILE: packed} | ({ARGUMENT_TYPES_FILE: tags} if tags else {})
 
 
-def _returned(name: str, function: core.values.Function, done: CompletedRun) -> object:
+def _decode_reply(name: str, function: core.values.Function, done: CompletedRun) -> object:
     """Return the result in the reply of a call, or raise its exception."""
     place = f"{name} on node {done.node}"
     try:
@@ -472,6 +473,6 @@ def _returned(name: str, function: core.values.Function, done: CompletedRun) -> 
         kind, message, traceback = map(str, reply["error"])
     except RemoteError:
         raise
-    except Exception as error:  # a reply of any shape
+    except Exception as error:  # the reply may be malformed in any way
         raise RemoteError.of(f"{place} sent an invalid result: {error}") from error
     raise RemoteError.of(f"{place} raised {kind}: {message}", kind, message, traceback)
