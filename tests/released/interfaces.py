@@ -20,9 +20,9 @@ from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, version_text
 from pyswarm.errors import SwarmError
-from pyswarm.sdk.operations import all_targets, remote_methods
 from pyswarm.model import GenericResource
 from pyswarm.node import lookup
+from pyswarm.sdk.operations import all_targets, remote_methods
 from pyswarm.store import Store
 from released import surface
 

@@ -1,8 +1,8 @@
 """A manager as a process of its own, run by whatever package ``PYTHONPATH`` names.
 
 ``python member.py STATE_DIR LISTEN_ADDR [REMOTE TOKEN]`` founds a swarm, joins one, or starts the
-node again that is in the directory. With ``--form PEER...`` in place of the last two, it is a replica
-of ``Cluster.form``. Each line on standard input is a command; each answer is a line of JSON.
+node again that is in the directory. With ``--form PEER...`` in place of the last two, it is a
+replica of ``Cluster.form``. Each line on standard input is a command, and each answer a JSON line.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """An application's objects, with every kind of field that a release could store."""
 
-# ruff: noqa: RUF008, RUF009, RUF012 - the defaults are the recorded values, and nothing changes them
+# ruff: noqa: RUF008 - the defaults are the recorded values, and nothing changes them
 
 import enum
 from collections import Counter, defaultdict, deque

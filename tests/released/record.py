@@ -179,7 +179,7 @@ def own_names(module: ModuleType) -> dict[str, Any]:
 
 
 def given_by(things: Iterable[Any]) -> list[type]:
-    """The classes that functions return and objects hold by their annotations, and what those give."""
+    """Return the classes that these return or hold by their annotations, recursively."""
     found = {id(one): one for one in things}
     todo = list(found.values())
     while todo:
@@ -195,7 +195,11 @@ def annotated(thing: Any) -> Iterator[type]:
     places = [one for one in getattr(thing, "__mro__", ()) if is_ours(one)]
     kept = [one for place in places for name, one in vars(place).items() if name[0] != "_"]
     functions = [thing, *(getattr(one, "fget", getattr(one, "__func__", one)) for one in kept)]
-    said = [(surface.defining_module(place), getattr(one, "__forward_arg__", one)) for place in places for one in place.__annotations__.values()]
+    said = [
+        (surface.defining_module(place), getattr(one, "__forward_arg__", one))
+        for place in places
+        for one in place.__annotations__.values()
+    ]
     for one in filter(inspect.isfunction, functions):
         said.append((one.__module__, one.__annotations__.get("return")))
     for module, annotation in said:

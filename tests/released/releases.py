@@ -10,4 +10,4 @@ FORMATS = {"e0c1718": 1, "b048750f": 2, "acce7656": 3}
 *OLDER, NEWEST = FORMATS
 
 COMMITS = [NEWEST, *(pytest.param(commit, marks=pytest.mark.long) for commit in OLDER)]
-"""Test parameters. Older releases are ``long``, so that a new one adds nothing to the default run."""
+"""Test parameters. Older releases are ``long``, so that the default run does not grow."""

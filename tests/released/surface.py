@@ -6,7 +6,6 @@ from other classes of the package, so that a method may move to a base. Annotati
 """
 
 from __future__ import annotations
-from operator import attrgetter
 
 import ast
 import inspect
@@ -15,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from functools import cache
+from operator import attrgetter
 from tempfile import gettempdir
 from types import ModuleType
 from typing import Any, Protocol

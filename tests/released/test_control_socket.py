@@ -19,7 +19,9 @@ TODAY = Path(pyswarm.__file__).parents[1]
 def test_values_keep_their_names_and_fields(commit: str) -> None:
     for line in (HERE / commit / "socket_values.txt").read_text().splitlines():
         name, *released = line.split()
-        assert name in value_classes(), "a renamed class keeps its old name in wire_classes._RENAMED"
+        assert name in value_classes(), (
+            "a renamed class keeps its old name in wire_classes._RENAMED"
+        )
         if not released:
             continue  # an enumeration
         fields = attrs.fields(value_classes()[name])

@@ -20,8 +20,7 @@ import trio
 from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model.formats import FORMAT
-from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.raftnode import TcpTransport
+from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
 from pyswarm.storage import FileDirectory, Identity
 from released.releases import COMMITS, FORMATS
 from released.stored import options

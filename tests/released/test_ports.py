@@ -17,10 +17,10 @@ import trio
 from e2e.dataplane.test_mesh import ask_until
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import Exited, Started, TaskContext
+from pyswarm.dataplane.host_ports import HostPorts
+from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.model import Endpoint, NodeDescription, PortConfig, PublishMode, Task, TaskSpec
 from pyswarm.model.states import Protocol
-from pyswarm.executors import Image, ProcessExecutor
-from pyswarm.dataplane.host_ports import HostPorts
 from swarms import free_ports, until
 
 PROGRAM = """
@@ -88,21 +88,23 @@ def processes() -> ProcessExecutor:
 async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: Any) -> None:
     """On every node, wherever the task is."""
     [port] = free_ports(1, HOSTS[0])
-    async with Cluster.init(
-        network=TlsNetwork(), listen_addr=f"{HOSTS[0]}:0", executor=make(), name="one"
-    ) as cluster:
-        async with Cluster.join(
+    async with (
+        Cluster.init(
+            network=TlsNetwork(), listen_addr=f"{HOSTS[0]}:0", executor=make(), name="one"
+        ) as cluster,
+        Cluster.join(
             [cluster.addr],
             await cluster.join_token("worker"),
             network=TlsNetwork(),
             listen_addr=f"{HOSTS[1]}:0",
             executor=processes(),
-        ):
-            await cluster.services.create(
-                "web", image="web", ports=[f"{port}:80"], constraints=["node.hostname==one"]
-            )
-            for host in HOSTS:
-                assert await ask_until(host, port) == f"{port}:80/tcp@ingress".encode()
+        ),
+    ):
+        await cluster.services.create(
+            "web", image="web", ports=[f"{port}:80"], constraints=["node.hostname==one"]
+        )
+        for host in HOSTS:
+            assert await ask_until(host, port) == f"{port}:80/tcp@ingress".encode()
 
 
 async def test_task_listening_on_the_published_port_eventually_binds_it() -> None:

@@ -13,16 +13,15 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Locked
+from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.node.explain import service_note
-from pyswarm.secretstore import Sealer, SecretStore
+from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.runtime.backup import verify
-from pyswarm.daemon.saved_addresses import Addresses, AddressFile
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.sdk.backends.local.backup import restore
-from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.raftnode import MemoryTransport
+from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.storage import FileDirectory, Identity
 from released.objects import SPECS, STATUS
 from released.releases import COMMITS, FORMATS
@@ -97,7 +96,10 @@ async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:
 async def test_stored_stacks_schedules_and_constraints_keep_working(stored: Path) -> None:
     if "nightly" not in known(stored, "swarm")["services"]:
         pytest.skip("this release had none of them")
-    async with opened(stored / "manager", MANAGER) as manager, opened(stored / "worker", WORKER) as worker:
+    async with (
+        opened(stored / "manager", MANAGER) as manager,
+        opened(stored / "worker", WORKER) as worker,
+    ):
         picky = await manager.services.get("picky")
         outcome = await picky.wait_converged(timeout=WAIT_S)
         assert [task.node_id for task in outcome.tasks] == [worker.node_id]
@@ -121,7 +123,9 @@ async def test_stored_objects_locks_and_policies_keep_working(stored: Path) -> N
             handle = await manager.objects(type(spec)).get("one")
             assert (handle.spec, handle.status, handle.labels) == (spec, STATUS, {"team": "a"})
             generation = handle.generation
-            handle = await manager.objects(type(spec)).apply("one", handle.spec, labels={"team": "a"})
+            handle = await manager.objects(type(spec)).apply(
+                "one", handle.spec, labels={"team": "a"}
+            )
             assert (handle.spec, handle.generation) == (spec, generation), "nothing has changed"
 
         # The holder crashed with the manager, so the lock is free when its lease has expired.
