@@ -42,6 +42,10 @@ SILENT_S = 3 * PULSE_S  # the client looks for another replica after a silence t
 GONE_S = 10.0  # after a silence this long, it closes the connection even if there is no other
 LEADERLESS_PULSES = 2  # an ordinary election is over before the second one
 
+ELECTION_S = 10.0
+"""How long the errors of a replica without a leader stay deferred, counted from the first sign of
+trouble. The other replicas may need this time to elect one."""
+
 WRONG_SECRET = "it has another secret"
 EXAMPLE = "the form is pyswarm://NAME or pyswarm://10.0.0.5,10.0.0.6:2378"
 
@@ -140,9 +144,11 @@ class Failover:
             is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES
             return is_cut_off or connection.has_deferred_errors or silence() > SILENT_S
 
+        healthy_at = trio.current_time()
         while True:
             await trio.sleep(PULSE_S / 2)
             if not is_failing():
+                healthy_at = trio.current_time()
                 continue
             other = await self._find(instead_of=replica.address)
             if other is not None and is_failing():
@@ -150,7 +156,8 @@ class Failover:
                 return
             if other is not None:
                 other.channel.close()
-            connection.deliver_deferred_errors()
+            if trio.current_time() - healthy_at > ELECTION_S:
+                connection.deliver_deferred_errors()
             await trio.sleep(PULSE_S / 2)  # if this process was paused, it now reads what arrived
             if silence() > GONE_S:
                 return

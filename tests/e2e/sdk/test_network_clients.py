@@ -154,6 +154,17 @@ async def test_no_call_fails_while_the_serving_replicas_stop_and_crash(tmp_path)
         assert len(await counters.list()) == len(created)
 
 
+@pytest.mark.long
+async def test_a_call_waits_for_the_election_after_its_replica_crashed_as_the_leader(tmp_path):
+    async with running(tmp_path, 3) as swarm:
+        await until(lambda: any(one.is_leader for one in swarm.running.values()))
+        leader = next(one for one in swarm.running.values() if one.is_leader)
+        async with connect(leader.addr) as client:
+            await leader.crash()
+            await client.objects(Counter).create("runs", Counter(1))
+            assert client.addr != leader.addr
+
+
 async def test_a_write_whose_answer_is_lost_is_applied_once(tmp_path, monkeypatch):
     monkeypatch.setattr(failover, "SILENT_S", 1.5)
     is_passing = True
