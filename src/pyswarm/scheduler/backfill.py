@@ -14,7 +14,7 @@ a task keeps its node, or else takes the one that lacks least.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
@@ -52,10 +52,13 @@ class Backfill:
         self._taken: dict[int, list[Task]] = {}  # placeholders by node index
         self._counts: dict[int, int] = {}
 
-    def search(self, waiting: Waiting) -> None:
-        """Find a node for as many tasks as possible."""
+    def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> None:
+        """Find a node for as many tasks as possible, beside the service's ``earlier`` placeholders,
+        which are not on their nodes yet."""
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
+        for placeholder in earlier:
+            self._add(state.by_id[placeholder.node_id], placeholder)
         for since in (NEVER, self._since):  # at first, no service is expected to end
             left: dict[TaskGroup, list[Task]] = {}
             for group, task in waiting:
@@ -110,9 +113,12 @@ class Backfill:
         if self._state.rejected_by(trial, group) is not None:
             return False
         self.reservations[task.id] = reservation_for(task, trial)
-        self._taken.setdefault(info.index, []).append(self.reservations[task.id])
-        self._counts[info.index] = self._counts.get(info.index, 0) + 1
+        self._add(info, self.reservations[task.id])
         return True
+
+    def _add(self, info: NodeInfo, placeholder: Task) -> None:
+        self._taken.setdefault(info.index, []).append(placeholder)
+        self._counts[info.index] = self._counts.get(info.index, 0) + 1
 
     def _later(self, info: NodeInfo, since: float) -> NodeInfo:
         """Return a node as it will be; the node itself if none of its tasks is expected to end."""

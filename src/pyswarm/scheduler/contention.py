@@ -10,7 +10,7 @@ tasks fit.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
-from itertools import chain, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 from math import inf
 
 from pyswarm.model.objects import KeptRoom, Task
@@ -24,6 +24,7 @@ from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, Gr
 from pyswarm.scheduler.preemption import Preemption, Waiting
 from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
 from pyswarm.scheduler.shape import FITS, Needs, Shape
+from pyswarm.scheduler.state import is_job
 from pyswarm.scheduler.strategy import Strategy
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
@@ -41,7 +42,7 @@ class Contention(GroupPlacement):
         self._has_stopped_tasks = False  # the same, but once its end is reached
         self._has_rewritten = False  # whether a task may be in more than one decision
         self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
-        self._lines: dict[Hashable, str] = {}  # the task that has backfill reserved for its kind
+        self._lines: dict[Hashable, str] = {}  # the job's task that reserves for its equals
         self._lowest_placed: int | None = None  # the lowest priority on any node, once needed
 
     # Groups
@@ -245,7 +246,7 @@ class Contention(GroupPlacement):
         if not policy.is_gang:
             waiting = self._needing_room(waiting, max(limit - len(decisions), 1))
         own = self._taken_over_by(task for _, task in waiting)
-        is_ready = False
+        is_ready = is_unfinished = False
         if waiting and (may_preempt or own):
             search = Preemption(self, policy.priority, own)
             search.search(waiting, (self.by_id[node_id] for node_id in own.values()))
@@ -254,12 +255,16 @@ class Contention(GroupPlacement):
                 found = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
                 self._stop([task for one in search.victims for task in one.tasks], why, decisions)
-        if waiting and may_backfill and not found:
-            found = self._backfill(waiting if policy.is_gang else waiting[:1], own)
+        if may_backfill and len(found) < len(waiting):
+            if not policy.is_gang and not is_job(waiting[0][1]):
+                found = self._backfill_each(waiting, own, found)
+                is_unfinished = len(found) == len(waiting)
+            elif not found:
+                found = self._backfill(waiting if policy.is_gang else waiting[:1], own)
         for group in groups:
             group.counts = self.counts_of(group.service_id)
         self._record_reservations(groups, found, decisions)
-        if is_ready and not policy.is_gang and len(decisions) >= limit:
+        if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self.reservations.must_renew = True  # more tasks may follow in the next call
         return is_ready
 
@@ -314,7 +319,8 @@ class Contention(GroupPlacement):
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
         """Return reservations for all these tasks, or none.
 
-        Of the tasks with equal needs only the first one gets any: the others are behind it anyway.
+        Of the jobs' tasks with equal needs only the first one gets any, since the others can have
+        its room when it ends.
         """
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.max_replicas or self.filters or task.node_id
@@ -331,6 +337,29 @@ class Contention(GroupPlacement):
         if not is_unique:
             self._lines[line] = task.id
         return search.reservations
+
+    def _backfill_each(
+        self, waiting: Waiting, own: dict[str, str], found: dict[str, Task]
+    ) -> dict[str, Task]:
+        """Return ``found`` with reservations for as many more tasks of a service as possible.
+
+        Each needs its own, because a service's task never hands its room on to the next.
+        """
+        left = (
+            (group, task)
+            for group, task in waiting
+            if task.id not in found and self._running_predecessor(task) is None
+        )
+        more = found
+        for since, equally_old in groupby(left, lambda one: one[1].created_at):
+            tasks = list(equally_old)
+            group = tasks[0][0]
+            search = Backfill(self, group.policy.priority, since, group.service_id, own)
+            search.search(tasks, more.values())
+            more = more | search.reservations
+            if len(search.reservations) < len(tasks):
+                break
+        return found if self._has_read_more() else more
 
     def _record_reservations(
         self, groups: Sequence[TaskGroup], found: dict[str, Task], decisions: list[Decision]

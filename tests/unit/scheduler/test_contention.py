@@ -60,6 +60,37 @@ def test_a_large_task_reserves_the_room_of_jobs_and_explain_names_it():
     assert "a has 3.0 free of 4.0" in made.explain("large")
 
 
+@pytest.mark.parametrize(
+    "large",
+    [
+        [cpus("large", 4, 2)],
+        [cpus("large", 4), cpus("twin", 4)],
+        [cpus("large", 4), job("twin", 4)],
+        [job("large", 4), cpus("twin", 4)],
+    ],
+)
+def test_each_large_task_of_a_service_reserves_a_node(large):
+    nodes = [node("a", cpus=4), node("b", cpus=4)]
+    full = fleet(nodes, [job("first", 1, 2), *large, cpus("later", 1)]).settled()
+    assert "later" in full.missing
+    assert full.remove("first").missing == {"later": 1}
+
+
+def test_a_service_that_preempts_on_one_node_reserves_the_room_of_a_job_on_another():
+    nodes = [node("a", cpus=4), node("b", cpus=4)]
+    first = [cpus("low", 4), job("first", 1, priority=1)]
+    existing = fleet(nodes, first[:1]).deploy(first[1]).settled().existing
+    waiting = [cpus("large", 4, 2, priority=1), cpus("later", 1, priority=1)]
+    made = plan(nodes, [*first, *waiting], existing=existing)
+    assert totals(made) == {"low": 0, "first": 1, "large": 1, "later": 0}
+
+
+def test_jobs_with_equal_needs_share_one_reservation():
+    nodes = [node("a", cpus=4), node("b", cpus=4)]
+    made = plan(nodes, [job("first", 1, 2), job("large", 4, 2), job("twin", 4), job("later", 1)])
+    assert made.counts("later") == {"a": 0, "b": 1}
+
+
 def test_later_work_gets_what_a_reservation_leaves():
     nodes = [node("a", cpus=4), node("b", cpus=4)]
     made = plan(nodes, [job("first", 1, 2), cpus("large", 4), cpus("later", 1, 6)])
