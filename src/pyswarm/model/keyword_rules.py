@@ -20,7 +20,6 @@ from pyswarm.model.label_settings import own_settings
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
 from pyswarm.model.probes import parse_ready
-from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path, value_at
 from pyswarm.model.specs import (
@@ -124,12 +123,14 @@ def environment(env: Mapping[str, object] | Iterable[str]) -> tuple[str, ...]:
 def generic_resources(generic: object) -> object:
     """Convert ``{"gpu": 2}`` or ``{"gpu": 0.25}`` to resources in the order of their kinds."""
     if isinstance(generic, Mapping):
-        return tuple(
-            parse_reservation(kind, amount)
-            if isinstance(amount, float)
-            else GenericResource(kind, amount)
-            for kind, amount in sorted(generic.items())
-        )
+        for kind, amount in generic.items():
+            if isinstance(amount, str | bytes):
+                raise InvalidArgument(
+                    f"the amount of the generic resource {shown(kind)} must be a number, "
+                    f"not the text {shown(amount)}",
+                    hint="reserve whole units, such as 2, or a share of one unit, such as 0.25",
+                )
+        return tuple(parse_reservation(kind, amount) for kind, amount in sorted(generic.items()))
     return generic
 
 

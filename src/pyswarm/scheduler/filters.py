@@ -142,8 +142,10 @@ class ResourceFilter(ShapeFilter):
 def _lack_of_units(node: NodeInfo, need: GenericResource) -> str:
     units = node.units.get(need.kind)
     if need.thousandths:
-        largest = show_amount(units.largest_share if units else 0)
         wanted = f"{show_amount(need.thousandths)} of one {need.kind}"
+        if units is None:
+            return f"needs {wanted}, {node.name} has no {need.kind}"
+        largest = show_amount(units.largest_share)
         return f"needs {wanted}, {node.name} has at most {largest} of one free"
     text = f"needs {need.count} {need.kind}, {node.name} has {units.whole if units else 0} free"
     if units and units.remainders:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from decimal import Decimal
+from fractions import Fraction
 
 import attrs
 import pytest
@@ -220,3 +222,20 @@ async def test_shares_keep_their_units_across_an_election_and_count_in_what_ifs(
         predicted = {(one.task.node_id, one.units["gpu"]) for one in preview.placement.assignments}
         running = {(one.node_id, one.assigned_generic[0].names) for one in await more.running()}
         assert predicted == running
+
+
+@pytest.mark.parametrize("amount", [Decimal("0.25"), Fraction(1, 4)])
+def test_a_share_can_be_any_kind_of_number(amount):
+    expected = service_spec("s", generic={"gpu": 0.25})
+    assert service_spec("s", generic={"gpu": amount}) == expected
+
+
+@pytest.mark.parametrize("amount", ["0.25", "", None, [0.25]])
+def test_an_amount_that_is_no_number_is_refused_with_the_name_of_its_kind(amount):
+    with pytest.raises(InvalidArgument, match="amount of the generic resource 'gpu'"):
+        service_spec("s", generic={"gpu": amount})
+
+
+def test_explain_says_that_a_node_lacks_the_kind_of_a_share():
+    made = plan([node("n", generic={"GPU": 1})], [service("s", generic={"gpu": 0.5})])
+    assert "needs 0.5 of one gpu, n has no gpu" in made.explain("s")
