@@ -187,6 +187,7 @@ class LocalSwarm(ApiObject, Closeable):
         self._heartbeat_period = heartbeat_period
         self._running: dict[str, _Node] = {}
         self._nursery: trio.Nursery | None = None
+        self._has_left_block = False
         self._loop: TrioLoop | None = None
         self._node_ids: dict[str, str] = {}  # by name
         self._replay: Replay | None = None
@@ -346,8 +347,9 @@ class LocalSwarm(ApiObject, Closeable):
 
         With ``faults``, which is the default under the ``swarm_faults`` marker, random crashes,
         partitions, lost messages and full disks happen meanwhile. They are undone at the end, and
-        the call then waits for the nodes to be ready. A restarted node is a new ``Cluster``, so get
-        nodes and handles again afterwards. Raises ``FailedPrecondition`` in real time.
+        the call then waits for the nodes to be ready. A cancelled call undoes them too, but does
+        not wait. A restarted node is a new ``Cluster``, so get nodes and handles again afterwards.
+        Raises ``FailedPrecondition`` in real time.
         """
         world = self._virtual("advance")
         seconds = parse_duration(duration)
@@ -431,7 +433,7 @@ class LocalSwarm(ApiObject, Closeable):
                 self._world.running() if self._world else nullcontext(),
                 trio.open_nursery() as nursery,
             ):
-                self._nursery, self._loop = nursery, trio_loop()
+                self._nursery, self._loop, self._has_left_block = nursery, trio_loop(), False
                 for name in self.names:
                     self._states.setdefault(name, self._new_state(name))
                 try:
@@ -440,8 +442,15 @@ class LocalSwarm(ApiObject, Closeable):
                         await self._replay.run(self)
                     yield self
                 finally:
+                    self._has_left_block = True
                     with trio.CancelScope(shield=True):
                         await self._stop_all()
+
+    @property
+    def _is_ending(self) -> bool:
+        """Whether the block has been left, or is being cancelled because of a failure."""
+        nursery = self._nursery
+        return nursery is None or nursery.cancel_scope.cancel_called or self._has_left_block
 
     def _check_loop(self) -> None:
         if self._world is not None and isinstance(trio_loop(), LoopThread):

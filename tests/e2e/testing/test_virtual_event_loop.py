@@ -22,7 +22,7 @@ import trio
 
 from pyswarm import CallableExecutor, Cluster
 from pyswarm.errors import FailedPrecondition, Unimplemented
-from pyswarm.testing import LocalSwarm, VirtualEventLoop
+from pyswarm.testing import LocalSwarm, VirtualEventLoop, placement
 from pyswarm.testing.virtual import event_loop
 
 ROOT = Path(__file__).parents[3]
@@ -449,3 +449,44 @@ def test_the_race_in_the_guide_is_caught_and_replayed(example):
     failure = re.search(r"AssertionError: version \d+ has the primaries .*", output)[0]
     replayed = run_pytest(re.search(r"(?m)^pytest .* --swarm-seed=\d+$", output)[0], example)
     assert failure in replayed and "= 1 failed in " in replayed
+
+
+def test_the_tasks_of_a_fleet_stay_idle_under_asyncio():
+    async def main():
+        fleet = placement.fleet([placement.node("a")], [placement.service("web", replicas=2)])
+        async with LocalSwarm.from_fleet(fleet) as swarm:
+            await swarm.advance("10s")
+            web = await (await swarm.leader()).services.get("web")
+            return len(await web.tasks()), len(await web.running())
+
+    assert run(main()) == (2, 2)
+
+
+async def advance_until_a_node_is_down(swarm):
+    advancing = asyncio.create_task(swarm.advance("1h", faults=True))
+    while len(swarm.nodes) == len(swarm.names):  # noqa: ASYNC110
+        await asyncio.sleep(0.5)
+    return advancing
+
+
+def test_a_cancelled_advance_undoes_its_faults():
+    async def main():
+        async with LocalSwarm(managers=1, workers=0, seed=3) as swarm:
+            advancing = await advance_until_a_node_is_down(swarm)
+            advancing.cancel()
+            await asyncio.wait([advancing])
+            await swarm.advance("5s")
+            await (await swarm.leader()).services.create("web", image="web", replicas=0)
+
+    run(main())
+
+
+def test_the_block_can_end_while_faults_are_injected():
+    async def main():
+        async with LocalSwarm(managers=1, workers=0, seed=3) as swarm:
+            advancing = await advance_until_a_node_is_down(swarm)
+        advancing.cancel()
+        await asyncio.gather(advancing, return_exceptions=True)
+        assert not swarm.nodes
+
+    run(main())

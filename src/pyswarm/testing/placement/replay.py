@@ -6,6 +6,7 @@ a swarm at rest, as it does in the fleet.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
@@ -66,7 +67,8 @@ class Nodes(Protocol):
 
 
 async def _idle(task: TaskContext) -> None:
-    await trio.sleep_forever()
+    """Wait until the task is stopped. Like any task function, this runs in the caller's loop."""
+    await (trio.Event() if trio.lowlevel.in_trio_task() else asyncio.Event()).wait()
 
 
 class FleetExecutor(CallableExecutor):

@@ -28,6 +28,8 @@ class FaultTarget(Protocol):
 
     @property
     def nodes(self) -> tuple[Cluster, ...]: ...
+    @property
+    def _is_ending(self) -> bool: ...
     async def crash(self, node: Cluster | str) -> str: ...
     async def restart(self, name: str, *, wait: bool = True) -> Cluster: ...
 
@@ -48,7 +50,7 @@ class FaultInjector:
         self._end = 0.0
 
     async def run(self, seconds: float) -> None:
-        """Inject faults for ``seconds``. All of them are undone when this returns."""
+        """Inject faults for ``seconds``. They are undone when this returns or is cancelled."""
         faults = self._faults
         self._end = trio.current_time() + seconds
         self._set_rates(faults.network, faults.disk)
@@ -88,9 +90,14 @@ class FaultInjector:
     async def _crash(self, rng: Rng) -> None:
         nodes = [node for node in self._swarm.nodes if not node._member.has_stopped]
         if nodes:
-            name = await self._swarm.crash(rng.choice(nodes))
-            await self._outage(rng)
-            await self._swarm.restart(name, wait=False)
+            with trio.CancelScope(shield=True):
+                name = await self._swarm.crash(rng.choice(nodes))
+            try:
+                await self._outage(rng)
+            finally:
+                if not self._swarm._is_ending:
+                    with trio.CancelScope(shield=True):
+                        await self._swarm.restart(name, wait=False)
 
     async def _partition(self, rng: Rng) -> None:
         network, names = self._world.network.simulated, list(self._world.hosts)
