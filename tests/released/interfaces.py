@@ -60,6 +60,10 @@ def said(parameter: click.Parameter) -> Iterator[str]:
         values = list(kind.choices)
     elif isinstance(kind, (click.types.IntParamType, click.types.FloatParamType)):
         values = ["1"]
+    elif isinstance(kind, click.types.BoolParamType):
+        values = ["true", "false"]
+    elif parameter.metavar == "DURATION" and parameter.callback:
+        values = ["1s"]
     elif isinstance(kind, click.Path):
         values = ["/dev/null"]  # is there, and neither a file nor a directory
     if isinstance(parameter, click.Argument):

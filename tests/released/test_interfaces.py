@@ -55,7 +55,7 @@ def test_removed_rpc_method_is_detected() -> None:
     now = "\n".join(verbs())
     then = now.replace("scale(self, replicas, *, ", "scale(self, replicas, *, slowly=False, ")
     then = then.replace("async def demote", "async def dismiss(self): ...\n    async def demote")
-    assert list(differences(tree("verbs", then), tree("verbs", now))) == [
-        "verbs.service.scale(slowly): parameter was removed",
+    assert sorted(differences(tree("verbs", then), tree("verbs", now))) == [
         "verbs.node.dismiss: public object was removed",
+        "verbs.service.scale(slowly): parameter was removed",
     ]

@@ -91,7 +91,8 @@ def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
 
 @click.command("exec", context_settings={"allow_interspersed_args": False})
 @click.argument("reference", metavar="SERVICE|TASK")
-@click.argument("argv", metavar="COMMAND [ARG]...", nargs=-1, required=True)
+@click.argument("program", metavar="COMMAND")
+@click.argument("arguments", metavar="[ARG]...", nargs=-1)
 @click.option("-i", "--interactive", is_flag=True, help="Pass standard input to the command.")
 @click.option("-t", "--tty", is_flag=True, help="Give the command a pseudo-terminal.")
 @click.option(
@@ -102,7 +103,8 @@ def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
 @CONTROL
 def execute(
     reference: str,
-    argv: tuple[str, ...],
+    program: str,
+    arguments: tuple[str, ...],
     interactive: bool,
     tty: bool,
     env: tuple[str, ...],
@@ -128,7 +130,7 @@ def execute(
     variables = tuple(map(variable, env))
     size = _terminal_size() if tty else (0, 0)
     command = Command(
-        argv=argv,
+        argv=(program, *arguments),
         env=variables,
         user=user,
         directory=workdir,

@@ -250,8 +250,8 @@ CERT_EXPIRY = click.option(
     type=bool,
     is_flag=False,
     flag_value=True,
-    metavar="[true|false]",
-    help="Whether a manager needs an unlock key to restart.",
+    metavar="BOOL",
+    help="Whether a manager needs an unlock key to restart: true or false.",
 )
 @CERT_EXPIRY
 @click.option(
