@@ -407,6 +407,11 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
     # An old task without a place serves nobody, and would compete with the new one for room.
     replaced = list(filter(is_unplaced, found)) if start_first else found
+    waits_for = "" if start_first else predecessor(tasks, tx)
+    stops_only_with_room = _stops_only_with_room(tx, service)
+    if stops_only_with_room and not start_first:
+        # The slot's member may be one that has not started yet, because an older one is stopping.
+        waits_for = predecessor(filter(is_wanted, found), tx) or waits_for
     new = new_task(
         tx,
         service,
@@ -416,12 +421,12 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         desired=TaskState.RUNNING if start_first else TaskState.READY,
         origin=TaskOrigin.UPDATED,
         start_after=now,
-        replaces="" if start_first else predecessor(tasks, tx),
+        replaces=waits_for,
         succeeds=list(filter(is_wanted, found)),
         kept_room=room_to_keep(tx, replaced),
     )
     tx.create(new, reason)
-    if _stops_only_with_room(tx, service):
+    if stops_only_with_room:
         replaced = [task for task in replaced if task.id != new.replaces]
     _stop(tx, replaced, new)
 
@@ -440,7 +445,10 @@ def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> 
         if old and not has_ended(task) and (has_room or not _stops_only_with_room(tx, service)):
             _stop(tx, old, task)
             if task.desired_state is TaskState.READY:  # the time limit for the stop begins now
-                tx.update(replace(task, start_after=tx.now), because("update-slot", task.slot))
+                slot = tx.tasks_of_slot(service.id, *slot_key(task))
+                slowest = predecessor((other for other in slot if other.id != task.id), tx)
+                waiting = replace(task, start_after=tx.now, replaces=slowest or task.replaces)
+                tx.update(waiting, because("update-slot", task.slot))
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:

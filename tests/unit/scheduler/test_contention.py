@@ -227,6 +227,35 @@ def test_an_update_that_fits_nowhere_stops_no_task_of_a_gang(order, parallelism,
     assert not stuck.deploy(gang()).missing
 
 
+@pytest.mark.parametrize("amount", [1, 100])
+async def test_a_gang_stays_complete_if_an_update_follows_while_its_tasks_are_stopping(amount):
+    alive, most = [], 0
+
+    async def slow_to_stop(task):
+        nonlocal most
+        alive.append(task.id)
+        most = max(most, len(alive))
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(5)
+            alive.remove(task.id)
+
+    async with one_worker(slow_to_stop) as swarm:
+        gang = await (await swarm.leader()).services.create(
+            "gang", image="app", replicas=2, reserve_cpu=1, gang=True, update_parallelism=0
+        )
+        await swarm.advance(1)
+        await gang.update(env_add="VERSION=2", update_failure_action="continue")
+        await swarm.advance(1)
+        await gang.update(env_add="VERSION=3", reserve_cpu=amount)
+        await swarm.advance(30)
+        versions = [task.spec.container.env for task in await gang.running()]
+        assert versions == [("VERSION=3" if amount == 1 else "VERSION=2",)] * 2
+        assert most == 2
+
+
 def test_a_gang_on_a_full_swarm_is_updated_in_its_own_room():
     def gang(version):
         env = {"VERSION": version}
