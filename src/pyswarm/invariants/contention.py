@@ -112,11 +112,15 @@ class _Decisions:
         is_returning = may_have_kept_room if old is None else old.kept_room is not None
         if is_returning or task.takes_over or not _cpus([task]):
             return
+        turn = self._turn(task)
+        if self._policy(task).is_gang:  # it is placed as a whole, at the turn of its oldest slot
+            siblings = map(self._was, self._view.tasks_of_service(task.service_id))
+            turn = min([turn, *(self._turn(one) for one in siblings if one and _is_waiting(one))])
         for other in self._waiting:
             was = self._was(other)
             if was is None or not _is_waiting(was) or other.service_id in self._changed:
                 continue
-            if other.service_id != task.service_id and self._turn(was) < self._turn(task):
+            if other.service_id != task.service_id and self._turn(was) < turn:
                 yield from self._overtaking(task, other, was, free)
 
     def _overtaking(self, task: Task, ahead: Task, was: Task, free: int) -> Iterator[Violation]:

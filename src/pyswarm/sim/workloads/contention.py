@@ -21,6 +21,7 @@ from pyswarm.model import (
     ResourceRequirements,
     Resources,
     Service,
+    TaskState,
     service_spec,
 )
 from pyswarm.model.policies import policy_of
@@ -50,6 +51,12 @@ class ContentionWorkload(PolicyWorkload):
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Remove the services that keep crashing, and the jobs that an update made endless."""
         return self._ask_all(host, [RemoveService(s.id) for s in store.services() if _is_broken(s)])
+
+    def unsettled(self, store: Store) -> list[str]:
+        """Return also the running tasks of jobs, since their room is still to be handed on."""
+        running = (task for task in store.tasks() if task.state is TaskState.RUNNING)
+        jobs = [f"{task.name} still runs" for task in running if task.job_iteration is not None]
+        return super().unsettled(store) + jobs
 
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
