@@ -41,6 +41,13 @@ ASK_TIMEOUT_S = 10.0
 ALIVE_CHECK_S = 0.2
 """How often a waiting caller checks for events that cannot wake it, such as the end of a loop."""
 
+SHUTDOWN_S = 10.0
+"""How long an application has to leave its blocks after it has cancelled a callback's task."""
+
+
+class _TaskCancelled(Cancelled):
+    """Other code has cancelled the asyncio task that ran a call."""
+
 
 class Loop(ABC):
     """A running event loop, which any thread or other loop can call."""
@@ -420,7 +427,9 @@ class AsyncioLoop(Loop):
         def finish(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if task.cancelled():
-                call.error = Cancelled("the application's event loop cancelled the call")
+                # Without a request, the function itself has raised CancelledError.
+                error = _TaskCancelled if task.cancelling() else Cancelled
+                call.error = error("the application's event loop cancelled the call")
             else:
                 task.exception()  # the caller gets it, so asyncio need not report it
             call.finish()
@@ -565,6 +574,11 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
         if (may_block or loop is None) and not is_async(function) and simulated_clock() is None:
             return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
         return await (loop or trio_loop()).run(resolve, function, *args)
+    except _TaskCancelled:
+        # asyncio.run cancels all tasks at once when it shuts down, so the caller's block is about
+        # to end. An error before that would be reported as a failure, and the function retried.
+        await trio.sleep(SHUTDOWN_S)
+        raise
     except BaseException as error:
         if is_exit(error) and is_unattended.get():
             raise RuntimeError(f"the function raised {error!r}") from error

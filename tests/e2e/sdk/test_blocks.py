@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 import time
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
@@ -555,3 +556,34 @@ async def test_an_exit_in_a_callback_wins_over_everything_else(app, ending):
                     raise KeyError
                 cancel()
                 await app.sleep(WAIT_S)
+
+
+@pytest.mark.parametrize("kind", ["singleton", "controller"])
+def test_a_callback_neither_fails_nor_restarts_when_asyncio_shuts_down(kind, caplog):
+    """After the manual's handler for SIGTERM, ``asyncio.run`` cancels all tasks at once."""
+    calls = []
+
+    async def work(*_):
+        calls.append(None)
+        if len(calls) == 1:
+            asyncio.get_running_loop().call_soon(sys.exit)
+        await asyncio.sleep(WAIT_S)
+
+    async def main():
+        options = {"executor": CallableExecutor(), "network": MemoryNetwork()}
+        async with pyswarm.Cluster.init(**options) as cluster:
+            await cluster.objects(Note).create("note", Note())
+            is_singleton = kind == "singleton"
+            block = (
+                cluster.singleton("job", work) if is_singleton else cluster.controller(Note, work)
+            )
+            async with block:
+                try:
+                    await asyncio.sleep(WAIT_S)
+                finally:
+                    await asyncio.sleep(0.3)  # longer than the pause before a retry
+
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    assert len(calls) == 1
+    assert [one.getMessage() for one in caplog.records if one.levelname == "ERROR"] == []
