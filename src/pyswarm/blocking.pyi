@@ -839,8 +839,9 @@ class Cluster(Block[Cluster]):
         """Run a command once on some node, and return its exit code and output.
 
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
-        and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
-        left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
+        when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
+        and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
+        if the cluster is closed meanwhile, and ``DeadlineExceeded``.
         """
     def object_kinds(self) -> builtins.list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""

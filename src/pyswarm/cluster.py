@@ -22,6 +22,7 @@ import trio
 from pyswarm import sdk
 from pyswarm.errors import InvalidArgument
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.in_progress import CallsInProgress
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
@@ -49,6 +50,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
+        self._jobs = CallsInProgress()  # of `run` and `call`
         self._controllers: list[
             sdk.controllers.Controller
         ] = []  # whose blocks are open, for their metrics
@@ -675,8 +677,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Run a command once on some node, and return its exit code and output.
 
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
-        and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
-        left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
+        when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
+        and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
+        if the cluster is closed meanwhile, and ``DeadlineExceeded``.
         """
         job = sdk.jobs.Job(command, options, timeout, retries)
         return await sdk.jobs.run_job(self, job)
@@ -728,12 +731,13 @@ async def _as_cluster(
 
 @asynccontextmanager
 async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
-    """At the end of this block, before the node stops, finish the cluster's clean-ups and end its
-    leases."""
+    """At the end of this block, before the node stops, remove the jobs that callers still wait for,
+    finish the cluster's clean-ups and end its leases."""
     try:
         yield cluster
     finally:
         with trio.CancelScope(shield=True):
+            await cluster._jobs.aclose()
             await cluster._backend.wait_cleaned_up()
         cluster._closed.set()
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from pyswarm.cluster import Cluster
+from pyswarm.cluster import Cluster, _as_cluster
 from pyswarm.daemon import HostMethods
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_url
@@ -34,7 +34,7 @@ class Daemon(HostMethods, Closeable):
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with remote.open_connection(url) as backend:
+        async with _as_cluster(Cluster, remote.open_connection(url)) as cluster:
             daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
-            daemon._backend, daemon.cluster = backend, Cluster(backend)
+            daemon._backend, daemon.cluster = cluster._backend, cluster
             yield daemon

@@ -159,7 +159,25 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
         why = f": {attempt.obstacle}" if attempt.obstacle else ""
         return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{why}")
 
-    return await with_timeout(run_with_retries, job.timeout, late)
+    if cluster._jobs.is_closed:
+        raise _not_started()
+    with cluster._jobs.tracking():
+        return await with_timeout(run_with_retries, job.timeout, late)
+    raise _abandoned("its cluster was closed")
+
+
+def _not_started() -> Unavailable:
+    return Unavailable("the job was not started, because its cluster was closed")
+
+
+def _abandoned(reason: str, details: Mapping[str, object] | None = None) -> LeaseLost:
+    lost = LeaseLost(
+        f"the job was abandoned, because {reason}",
+        hint="it may have run in part or in full; check the swarm's status, and run it again "
+        "if that is safe",
+        details=details,
+    )
+    return with_unknown_outcome(lost)
 
 
 @attrs.define
@@ -212,7 +230,7 @@ class _Attempt:
                     return None
                 lease._token = lock.token
                 return lease, lock.version
-        raise Unavailable("the job was not started, because its cluster was closed")
+        raise _not_started()
 
     async def _run_stepwise(self, spec: ServiceSpec) -> CompletedRun:
         """Run the job with the requests that daemons and managers of earlier releases know."""
@@ -241,13 +259,7 @@ def _may_have_run() -> Iterator[None]:
     try:
         yield
     except LeaseLost as error:  # its hint is for callers that have chosen a lock and its ttl
-        lost = LeaseLost(
-            f"the job was abandoned, because {error.message}",
-            hint="it may have run in part or in full; check the swarm's status, and run it again "
-            "if that is safe",
-            details=error.details,
-        )
-        raise with_unknown_outcome(lost) from None
+        raise _abandoned(error.message, error.details) from None
     except Unavailable as error:
         with_unknown_outcome(error)
         raise

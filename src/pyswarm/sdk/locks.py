@@ -202,6 +202,7 @@ class Lease(ApiObject):
         scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
         cluster = type(self._cluster)(self._backend.scoped(scope))
         cluster._closed, cluster._controllers = self._cluster._closed, self._cluster._controllers
+        cluster._jobs = self._cluster._jobs
         self._fenced_backends.add(cluster._backend)
         return cluster
 

@@ -6,6 +6,8 @@ import math
 import os
 import signal
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -22,6 +24,7 @@ from pyswarm import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
+    LeaseLost,
     LocalSwarm,
     RemoteError,
     SwarmError,
@@ -30,7 +33,7 @@ from pyswarm import (
     blocking,
 )
 from pyswarm.model.formats import FORMAT
-from swarms import until
+from swarms import WAIT_S, until
 
 
 @pytest.fixture
@@ -134,6 +137,45 @@ def test_cancelling_a_run_ends_its_process() -> None:
             await until(lambda: not os.path.exists(f"/proc/{task.pid}"))
 
     trio.run(main)
+
+
+def wait_for_a_task(cluster) -> None:
+    deadline = time.monotonic() + WAIT_S
+    while not cluster.tasks.running():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("place", ["node", "shared", "lease"])
+def test_closing_the_cluster_removes_the_jobs_of_calls_in_progress(tmp_path, place) -> None:
+    cluster = blocking.Cluster.open_or_init(tmp_path, shared=place == "shared").start()
+
+    def call():
+        if place != "lease":
+            return cluster.call("time:sleep", 1000)
+        with cluster.lock("outer") as lease:
+            return lease.cluster.call("time:sleep", 1000)
+
+    with ThreadPoolExecutor() as pool:
+        try:
+            result = pool.submit(call)
+            wait_for_a_task(cluster)
+        finally:
+            cluster.close()
+        assert isinstance(error := result.exception(), LeaseLost)
+        assert place == "lease" or error.details["outcome"] == "unknown"
+    with blocking.Cluster.open(tmp_path) as reopened:
+        assert reopened.services.list() == reopened.secrets.list() == []
+
+
+def test_closing_a_daemons_client_removes_its_jobs(tmp_path) -> None:
+    with blocking.Cluster.open_or_init(tmp_path, shared=True) as cluster:
+        url = f"unix://{tmp_path}/control.sock"
+        with ThreadPoolExecutor() as pool, blocking.Daemon.connect(url) as daemon:
+            result = pool.submit(daemon.cluster.run, ["sleep", "1000"])
+            wait_for_a_task(cluster)
+        assert isinstance(result.exception(), LeaseLost)
+        assert cluster.services.list() == []
 
 
 def test_call_converts_values_by_their_hints(cluster) -> None:
