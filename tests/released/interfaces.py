@@ -49,7 +49,7 @@ def command_lines(command: click.Command = pyswarm, name: str = "pyswarm") -> It
                 else:  # words after the arguments belong to a task's program
                     yield shortest.replace(name, f"{name} {words}", 1)
             if isinstance(option.default, (int, float, str)) and not option.is_flag:
-                yield f"{shortest} [{option.opts[0]} {option.default}]"
+                yield f"{shortest} [{option.opts[0]} {shlex.quote(str(option.default))}]"
 
 
 def said(parameter: click.Parameter) -> Iterator[str]:
@@ -62,6 +62,8 @@ def said(parameter: click.Parameter) -> Iterator[str]:
         values = ["1"]
     elif isinstance(kind, click.types.BoolParamType):
         values = ["true", "false"]
+    elif "--filter" in parameter.opts and parameter.callback:
+        values = ["name=text"]
     elif parameter.metavar == "DURATION" and parameter.callback:
         values = ["1s"]
     elif isinstance(kind, click.Path):

@@ -98,8 +98,8 @@ def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
 @click.option(
     "-e", "--env", multiple=True, metavar="KEY=VALUE", help="Set a variable (repeatable)."
 )
-@click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Run it as this user.")
-@click.option("-w", "--workdir", default="", metavar="DIR", help="Run it in this directory.")
+@click.option("-u", "--user", metavar="USER[:GROUP]", help="Run it as this user.")
+@click.option("-w", "--workdir", metavar="DIR", help="Run it in this directory.")
 @CONTROL
 def execute(
     reference: str,
@@ -108,8 +108,8 @@ def execute(
     interactive: bool,
     tty: bool,
     env: tuple[str, ...],
-    user: str,
-    workdir: str,
+    user: str | None,
+    workdir: str | None,
     control: str,
 ) -> None:
     """Run a command inside a task on this node, and exit with its exit code.
@@ -132,8 +132,8 @@ def execute(
     command = Command(
         argv=(program, *arguments),
         env=variables,
-        user=user,
-        directory=workdir,
+        user=user or "",
+        directory=workdir or "",
         tty=tty,
         size=size,
         stdin=interactive,

@@ -101,9 +101,14 @@ async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preloa
         command.remove("--preload")
     answers: list[list[bytes]] = []
 
-    def holders(name: str) -> list[psutil.Process]:
-        workers = psutil.Process(server.pid).children()
-        return [one for one in workers if any(it.path.endswith(name) for it in one.open_files())]
+    def owners() -> list[psutil.Process]:
+        """Return the node's own process, which is no child of the server."""
+        lock = str((tmp_path / "state" / "shared.lock").resolve())
+        return [
+            one
+            for one in psutil.process_iter(["open_files"])
+            if any(file.path == lock for file in one.info["open_files"] or ())
+        ]
 
     def request() -> bool:
         try:
@@ -119,10 +124,11 @@ async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preloa
             for number in range(20):
                 await until(request)
                 if number == 10:
-                    (owner,) = holders("shared.lock")
+                    (owner,) = owners()
                     owner.kill()
         finally:
             server.terminate()
+    await until(lambda: not owners())
     assert server.returncode == 0
     assert len({node_id for node_id, _ in answers}) == 1
     tokens = [int(token) for _, token in answers]
