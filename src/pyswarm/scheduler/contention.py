@@ -282,9 +282,10 @@ class Contention(GroupPlacement):
         return self._lowest_placed < priority
 
     def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
-        """Return whether any job or later work holds room."""
+        """Return whether any job or later work may hold room, or keep it during a restart."""
         group = groups[0]
-        return group.shape.dynamic and (bool(self.jobs) or self.latest_arrival > group.age)
+        may_end = self.jobs or self.reservations.kept or self.latest_arrival > group.age
+        return group.shape.dynamic and bool(may_end)
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
         """Return the tasks that need more than kept room, with at most ``new_max`` newcomers."""

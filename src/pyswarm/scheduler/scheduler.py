@@ -232,7 +232,9 @@ class Scheduler(Contention):
             return False
         priority = max(group.policy.priority for group in groups) if self.policies else 0
         since = min(group.age for group in groups)
-        may_end = self.stopping or self.jobs or self.latest_arrival > since
+        may_end = (
+            self.stopping or self.jobs or self.reservations.kept or self.latest_arrival > since
+        )
         if not may_end and priority <= self.lowest_priority:
             return False
         backfill = Backfill(self, priority, since)

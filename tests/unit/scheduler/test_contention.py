@@ -173,6 +173,23 @@ async def test_a_slot_keeps_its_room_while_its_tasks_crash_or_are_rejected(need,
         assert attempts == ["web"] * 4 and await running(swarm) == {"web": 1, "queued": 0}
 
 
+async def test_a_reservation_outlasts_the_restart_of_the_job_that_it_waits_for():
+    attempts = []
+
+    async def app(task):
+        attempts.append(task.service_name)
+        await trio.sleep(5 if task.service_name == "job" else 1e6)
+        return 1 if len(attempts) == 1 else 0
+
+    async with one_worker(app) as swarm:
+        services = (await swarm.leader()).services
+        await services.create("job", image="app", mode="replicated-job", reserve_cpu=1)
+        await services.create("large", image="app", reserve_cpu=4)
+        await services.create("later", image="app", reserve_cpu=1)
+        await swarm.advance(30)
+        assert attempts == ["job", "job", "large"]
+
+
 async def test_a_slot_keeps_its_room_for_a_rollback_across_an_election():
     async with one_worker(idle, managers=3) as swarm:
         services = (await swarm.leader()).services

@@ -53,9 +53,9 @@ class ContentionWorkload(PolicyWorkload):
         return self._ask_all(host, [RemoveService(s.id) for s in store.services() if _is_broken(s)])
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return also the running tasks of jobs, since their room is still to be handed on."""
-        running = (task for task in store.tasks() if task.state is TaskState.RUNNING)
-        jobs = [f"{task.name} still runs" for task in running if task.job_iteration is not None]
+        """Return also the placed tasks of jobs, since their room is still to be handed on."""
+        placed = (t for t in store.tasks() if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING)
+        jobs = [f"{task.name} has not ended" for task in placed if task.job_iteration is not None]
         return super().unsettled(store) + jobs
 
     def _create(self, store: Store) -> Any:
