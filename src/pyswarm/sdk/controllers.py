@@ -457,15 +457,19 @@ class Controller(Singleton):
     async def _register_and_serve(self, registered: trio.Event) -> None:
         if self._control.finalize is not None:
             requests, kind = ObjectRequests(self._backend), self._control.objects.kind
-            while not self._backend.has_stopped:
-                try:
-                    await requests._set_finalizer(kind, True)
-                except (Unavailable, DeadlineExceeded):
-                    await trio.sleep(RETRY_S)
-                    continue
-                except FailedPrecondition:  # a worker stands by until it is promoted
-                    pass
-                break
+            self._backend.unregistered_finalizers.add(kind)
+            try:
+                while not self._backend.has_stopped:
+                    try:
+                        await requests._set_finalizer(kind, True)
+                    except (Unavailable, DeadlineExceeded):
+                        await trio.sleep(RETRY_S)
+                        continue
+                    except FailedPrecondition:  # a worker stands by until it is promoted
+                        pass
+                    break
+            finally:
+                self._backend.unregistered_finalizers.discard(kind)
         registered.set()
         await self._serve()
 
@@ -478,7 +482,7 @@ async def controller(
     candidate, registered = Controller(cluster, control, ttl), trio.Event()
     async with beside(partial(candidate._register_and_serve, registered)):
         # The finalizer must be registered before any removal in the block. Without a leader, the
-        # registration continues in the background, ahead of those removals.
+        # registration continues in the background, and a removal makes up for it.
         with trio.move_on_after(FINALIZER_WAIT_S):
             await registered.wait()
         cluster._controllers.append(candidate)

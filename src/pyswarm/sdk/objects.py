@@ -186,7 +186,10 @@ class ObjectHandle(ApiObject, Generic[S]):
         If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
         until that has succeeded. ``force`` removes it without waiting for that.
         """
-        await ObjectRequests(self._backend)._remove(self.id, force)
+        requests, kind = ObjectRequests(self._backend), self._resource.spec.kind
+        if kind in self._backend.unregistered_finalizers:  # the removal must not overtake it
+            await requests._set_finalizer(kind, True)
+        await requests._remove(self.id, force)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ObjectHandle) and self.id == other.id

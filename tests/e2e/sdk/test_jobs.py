@@ -86,6 +86,7 @@ async def test_closing_a_cluster_finishes_the_removal_of_its_job(tmp_path) -> No
         assert await cluster.services.list() == await cluster.locks.list() == []
 
 
+@pytest.mark.long  # an Unavailable is retried for the whole timeout of a request
 def test_a_job_that_is_refused_leaves_neither_a_lock_nor_its_arguments() -> None:
     def busy(spec, request):
         raise Unavailable("try again tomorrow")

@@ -128,7 +128,13 @@ class Backend(Protocol):
         """Return a view of this backend whose requests carry ``scope``."""
         view = copy.copy(self)
         view.scope, view.cleanups = scope, self.cleanups
+        view.unregistered_finalizers = self.unregistered_finalizers
         return view
+
+    @cached_property
+    def unregistered_finalizers(self) -> set[str]:
+        """The kinds whose controller has begun here before a leader could record its finalizer."""
+        return set()
 
     @cached_property
     def cleanups(self) -> set[trio.Event]:
