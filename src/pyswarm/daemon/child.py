@@ -15,7 +15,7 @@ import select
 import signal
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -28,7 +28,7 @@ from pyswarm.control.server import ControlServer, MakeCluster
 from pyswarm.daemon.child_reports import Reports
 from pyswarm.daemon.shared import PROCESSES_MAX, serve_node
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, Unavailable, encode_error
-from pyswarm.ioutil import fork
+from pyswarm.ioutil import fork, procfs
 from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.listener import Address, SocketStream, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended, run_under_trio, trio_loop
@@ -87,6 +87,7 @@ class NodeProcess:
         self._connections = 0
         self._has_launcher_come = False
         self._server_pid = 0  # of the client that left last
+        self._known_workers: set[int] = set()  # the server's workers when a client last connected
         self._unused_until = -math.inf  # when to stop if there is no client
         self._is_abandoned = True  # whether the client that left last was killed
         self._is_terminated = False
@@ -193,9 +194,10 @@ class NodeProcess:
             if self._is_terminated:
                 deadline = min(deadline, now + TERMINATED_S)
             is_server_gone = bool(self._server_pid) and not _exists(self._server_pid)
-            is_over = now >= self._unused_until or is_server_gone or self._is_terminated
-            if is_over and not self._clients:
-                break
+            if not self._clients:
+                is_unused = now >= self._unused_until and not self._awaits_worker()
+                if is_unused or is_server_gone or self._is_terminated:
+                    break
             await self._wait_changed(POLL_S)
         self._is_stopping = True
         self._notify()
@@ -217,6 +219,7 @@ class NodeProcess:
     async def attend(self, client: str, server_pid: int) -> dict[str, Any] | None:
         if not self._is_stopping:
             self._clients[client], self._is_abandoned = server_pid, False
+            self._known_workers = _workers_of(server_pid)
         self._has_launcher_come |= client == self.launch.client
         self._notify()
         try:
@@ -232,8 +235,14 @@ class NodeProcess:
         if client in self._clients:
             self._remove(client, LINGER_S if wait_s is None else wait_s)
         while wait_s is not None and not self._clients and not self._is_stopping:
-            await self._wait_changed()
+            if trio.current_time() >= self._unused_until and self._awaits_worker():
+                break
+            await self._wait_changed(POLL_S)
         return self._is_stopping
+
+    def _awaits_worker(self) -> bool:
+        """Return whether the server has a new worker, which may take long to load its program."""
+        return bool(_workers_of(self._server_pid) - self._known_workers)
 
     def _remove(self, client: str, wait_s: float) -> None:
         self._server_pid = self._clients.pop(client)
@@ -281,6 +290,16 @@ class NodeProcess:
 def _has_input_ended() -> bool:
     """Return whether the parent has closed this process's input, to which it writes only once."""
     return bool(select.select([0], [], [], 0)[0])
+
+
+def _workers_of(server_pid: int) -> set[int]:
+    """Return the children in a server's process group, where ``/proc`` shows them."""
+    workers = set()
+    for pid in procfs.children_of(server_pid):
+        with suppress(OSError):
+            if procfs.is_alive(pid) and os.getpgid(pid) == os.getpgid(server_pid):
+                workers.add(pid)
+    return workers
 
 
 def _exists(pid: int) -> bool:

@@ -19,6 +19,7 @@ import pytest
 import trio
 
 from documented import BLOCK, versions
+from pyswarm.daemon.child import LINGER_S
 from swarms import free_ports, until
 
 DEADLINE_S = 120
@@ -95,9 +96,17 @@ def test_reloading_and_recycling_workers_keeps_the_tasks(
     program = BLOCK.findall(section(page, "Flask"))[0]
     if "own_process" not in program:
         pytest.skip("this release has no own_process")
-    (tmp_path / "app.py").write_text(program)
+    # The first successor loads for longer than the node waits for a server without workers.
+    slow = f"""
+import pathlib, time
+with pathlib.Path("boots").open("a") as boots:
+    time.sleep({LINGER_S + 2} * (boots.tell() == 1))
+    boots.write(".")
+"""
+    (tmp_path / "app.py").write_text(program if worker_class == "gevent" else slow + program)
     (port,) = free_ports(1)
     server = ["-m", "gunicorn", "app:app", "--bind", f"127.0.0.1:{port}", "-k", worker_class]
+    server += ["--timeout", f"{DEADLINE_S:.0f}"]
     answers = []
 
     def ask() -> bool:
