@@ -15,7 +15,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import Executor, ProcessPoolExecutor
+from concurrent import futures
 from contextlib import asynccontextmanager
 from contextvars import Context
 from itertools import count
@@ -265,10 +265,10 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     # -- threads
 
     def run_in_executor(
-        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+        self, executor: futures.Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Call ``func`` in a thread. That takes no virtual time, and results keep their order."""
-        if isinstance(executor, ProcessPoolExecutor):
+        if executor is not None and isinstance(executor, futures.ProcessPoolExecutor):
             raise refuse_real_io(SUBPROCESS, "ProcessPoolExecutor")
 
         def work() -> T:
