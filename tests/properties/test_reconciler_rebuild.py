@@ -274,6 +274,11 @@ ONCE = RestartPolicy(condition=RestartCondition.NONE)
     [("run", 1.0), ("change", "a", {"placement": PLACEMENTS[3]}), ("fail", 2), ("forget", "n3")],
     None,
 )
+@example(  # the task of a global job has failed on a node that is down, and the node returns
+    (("create", "b", GlobalJob(), "reject", RestartPolicy(), False),),
+    [("run", 4.0), ("state", "n1", NodeState.DOWN), ("run", 4.0)],
+    None,
+)
 @settings(max_examples=60)
 @given(beginnings, st.lists(steps, min_size=8, max_size=40), st.sampled_from([None, None, 12]))
 def test_rebuilt_reconciler_decides_like_the_running_one(
