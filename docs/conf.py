@@ -141,10 +141,13 @@ def constant_entry(name: str, thing: Any) -> list[str]:
 
 def constant_docstring(name: str, thing: Any) -> list[str]:
     for source, module in list(sys.modules.items()):
-        if not source.startswith("pyswarm.") or vars(module).get(name) is not thing:
+        if not source.startswith("pyswarm."):
             continue
-        if found := ModuleAnalyzer.for_module(source).find_attr_docs().get(("", name)):
-            return found
+        # A package may export a constant under a longer name than the one it is defined with.
+        for own in (one for one, value in vars(module).items() if value is thing):
+            found = ModuleAnalyzer.for_module(source).find_attr_docs().get(("", own))
+            if found and name.endswith(own):
+                return found
     return []
 
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Literal
 
 Outcome = Literal["not_applied", "unknown"]
+"""Whether a failed write certainly changed nothing, or may still take effect."""
 
 SHOWN_MAX = 80  # characters of a wrong value in an error
 SHOWN_ITEMS = 10

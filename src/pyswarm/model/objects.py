@@ -715,6 +715,7 @@ StoreObject = (
     | RequestRecord
     | Lock
 )
+"""Any object that the store holds."""
 
 KINDS: dict[str, type[StoreObject]] = {
     "swarm": Swarm,

@@ -13,7 +13,7 @@ class SharedOptions(TypedDict, total=False):
     """The keywords of a node that ``LocalSwarm`` also accepts, for all of its nodes."""
 
     listen_addr: str | None
-    """The address that a ``TlsNetwork`` listens on. The default is 0.0.0.0:2377."""
+    """The address that a ``TlsNetwork`` listens on, by default port 2377 of all interfaces."""
     data_path_addr: str | None
     """The address for the traffic of overlay networks, if it is not the advertised one."""
     availability: core.Availability | str | None

@@ -53,9 +53,10 @@ def test_every_public_name_is_documented(tmp_path: Path) -> None:
     found = {id(thing) for name, thing in public.items() if name in documented}
     assert [name for name, thing in public.items() if id(thing) not in found] == []
     assert "pyswarm.Services.get" in documented, "inherited methods are shown"
-    assert [name for name in documented if name.endswith(".to_dict")] == [
-        "pyswarm.model.Serializable.to_dict"
-    ]
+    assert {name for name in documented if name.endswith(".to_dict")} == {
+        "pyswarm.model.Serializable.to_dict",
+        "pyswarm.model.to_dict",
+    }
 
     keywords = [f"pyswarm.model.ServiceOptions.{name}" for name in ServiceOptions.__annotations__]
     others = [name.rpartition(".")[2] for name in keywords if name not in documented]
