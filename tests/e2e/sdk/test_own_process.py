@@ -286,6 +286,7 @@ def test_a_process_with_gevent_uses_a_node_in_its_own_process(start):
     prelude = """
 from gevent import monkey; monkey.patch_all()
 import gevent, gevent.fileobject, signal
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
 sys.stdin = gevent.fileobject.FileObject(0)
 
 def increment(cluster, counter):
