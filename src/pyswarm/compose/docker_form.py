@@ -16,7 +16,7 @@ from pyswarm.compose.entry import OWN_PREFIX
 
 VERSION = "3.9"  # the newest schema of Docker 20.10, which requires a version
 
-NOT_IN_SCHEMA = {
+NOT_IN_SCHEMA: Mapping[str, tuple[str, ...]] = {
     "services": (
         "oom_score_adj",
         "healthcheck.start_interval",

@@ -13,7 +13,7 @@ class CallsInProgress:
 
     def __init__(self) -> None:
         self._calls: dict[trio.CancelScope, trio.Event] = {}
-        self.is_closed = False
+        self.is_closed: bool = False
         """Whether :meth:`aclose` was called. Callers check this before they begin."""
 
     @contextmanager

@@ -28,7 +28,7 @@ class TrackedWrites:
     __slots__ = ("_outer", "_token", "has_written")
 
     def __enter__(self) -> None:
-        self.has_written = False
+        self.has_written: bool = False
         self._outer = _current.get()
         self._token = _current.set(self)
 

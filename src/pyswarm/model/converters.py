@@ -47,7 +47,9 @@ from pyswarm.model.type_tags import Tagged, split_tags, untag
 Format = Literal["json", "msgpack"]
 """MessagePack has bytes and keys of any primitive type. In JSON, both become strings."""
 
-dumps = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode
+dumps: Callable[[Any], str] = json.JSONEncoder(
+    sort_keys=True, separators=(",", ":"), ensure_ascii=False
+).encode
 
 
 def to_data(

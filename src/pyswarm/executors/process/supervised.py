@@ -163,7 +163,7 @@ class Supervised:
         self._begun = trio.Event()
         self._ended = trio.Event()
         self._log_grew = trio.Event()
-        self.supervisor_pid = pid
+        self.supervisor_pid: int = pid
         self.pid: int = 0
         self.exited: Exited | None = None
         self._error: TaskFailed | None = None

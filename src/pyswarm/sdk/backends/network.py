@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 from pyswarm.control.client import Connection
 from pyswarm.control.failover import Failover
@@ -20,7 +20,7 @@ LOST = "the connection to the replica was lost"
 class NetworkBackend(RemoteBackend):
     """Forwards calls to the replica that currently serves this client."""
 
-    unsupported = support.NETWORK
+    unsupported: ClassVar[support.Unsupported] = support.NETWORK
 
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -12,17 +12,17 @@ import inspect
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 from pyswarm.control.client import Connection, socket_path
 from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
 from pyswarm.errors import PermissionDenied, SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import beside
-from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.model import Node
 from pyswarm.sdk.backends.protocols import ForwardingBackend, Operation, Target
-from pyswarm.sdk.backends.support import MAY_WRITE, READ_ONLY, REMOTE
+from pyswarm.sdk.backends.support import MAY_WRITE, READ_ONLY, REMOTE, Unsupported
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.operations import has_state, target_class
 from pyswarm.sdk.streams import Stream
@@ -31,12 +31,12 @@ from pyswarm.sdk.streams import Stream
 class RemoteBackend(ForwardingBackend):
     """Forwards calls over a connection. Without ``write``, it refuses those that change things."""
 
-    unsupported = REMOTE
+    unsupported: ClassVar[Unsupported] = REMOTE
 
     def __init__(self, connection: Connection, *, write: bool = True) -> None:
         self.connection = connection
         self.may_write = write
-        self.loop = trio_loop()
+        self.loop: TrioLoop = trio_loop()
 
     # -- the node, as the daemon last reported it
 

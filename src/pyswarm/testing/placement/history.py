@@ -52,7 +52,8 @@ class Step:
         self.commits: list[Commit] = []
         self.placed: list[Task] = []
         self.evicted: list[Task] = []
-        self._before, self.start = before, start
+        self._before = before
+        self.start: Callable[[Store], Preview] = start
         self._is_done = False
         self._preview: Preview | None = None
         self._snapshot: Store | None = None

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import trio
 
@@ -56,7 +56,7 @@ STABLE_S = 30.0  # a process that has run for this long is restarted without a p
 class ChildBackend(RemoteBackend):
     """A remote backend whose node runs in a process that the application has started."""
 
-    unsupported = support.CHILD
+    unsupported: ClassVar[support.Unsupported] = support.CHILD
 
     def __init__(self, connection: Connection, refresh: Callable[[], Awaitable[None]]) -> None:
         super().__init__(connection)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import trio
 
@@ -33,6 +33,7 @@ from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.local import backup, departure, readiness, traces
 from pyswarm.sdk.backends.local.status import status_of
 from pyswarm.sdk.backends.protocols import NodeBackend, with_timeout
+from pyswarm.sdk.core import ImageResolver
 from pyswarm.sdk.status import Status
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory
@@ -50,7 +51,7 @@ READ_TIMEOUT_S = REQUEST_TIMEOUT_S  # how long a read waits for a leader that co
 class Member(NodeBackend):
     """One running node and the loop it runs in. The protocols describe most methods."""
 
-    unsupported = support.LOCAL
+    unsupported: ClassVar[support.Unsupported] = support.LOCAL
     tells_all = True  # unused, but kept because earlier releases had it
 
     def __init__(
@@ -60,9 +61,9 @@ class Member(NodeBackend):
         self.node = node
         self.loop = loop
         self.nursery = nursery
-        self.log_broker = LogBroker(node, nursery)
-        self.usage_broker = UsageBroker(node, nursery)
-        self.images = None
+        self.log_broker: LogBroker = LogBroker(node, nursery)
+        self.usage_broker: UsageBroker = UsageBroker(node, nursery)
+        self.images: ImageResolver | None = None
         self._disk = disk
 
     # -- the node
