@@ -121,7 +121,7 @@ class Restarts:
     def _on_node(self, tx: Transaction, change: Change) -> None:
         old: Node | None = change.old
         new: Node | None = change.new
-        # A node that returns may hold a failed task of a global job, which was left alone meanwhile.
+        # A node that returns may hold a failed task of a global job, which had to wait for it.
         if not is_invalid_node(new) and (old is None or not is_invalid_node(old)):
             return
         if old is not None and new is not None and (old.state, old.spec) == (new.state, new.spec):
