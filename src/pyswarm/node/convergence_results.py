@@ -54,6 +54,7 @@ class Blocked(Variant):
 
 
 Outcome = Converged | Failed | Blocked
+"""How a wait for a service to converge has ended."""
 
 
 @exported_by("pyswarm")
