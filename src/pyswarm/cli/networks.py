@@ -19,6 +19,7 @@ from pyswarm.cli.output import (
     print_rows,
     print_warning,
 )
+from pyswarm.cli.removal import remove_named
 from pyswarm.model import IPAMConfig, IPAMOptions, Network
 
 SEVERAL = click.argument(
@@ -143,7 +144,4 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
 @JSON
 def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Remove networks that no service uses."""
-    with connected(control, write=True) as cluster:
-        for one in [cluster.networks.get(name) for name in names]:
-            one.remove()
-    print_result({"removed": names}, *(f"{name}: removed" for name in names))
+    remove_named(control, "networks", names)

@@ -11,6 +11,7 @@ from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
 from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
+from pyswarm.cli.removal import remove_named
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
 
@@ -96,10 +97,7 @@ def _group(kind: str, summary: str) -> click.Group:
     @CONTROL
     @JSON
     def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
-        with connected(control, write=True) as cluster:
-            for one in [getattr(cluster, collection).get(name) for name in names]:
-                one.remove()
-        print_result({"removed": names}, *(f"{name}: removed" for name in names))
+        remove_named(control, collection, names)
 
     return group
 

@@ -24,6 +24,7 @@ from pyswarm.cli.output import (
     print_result,
     print_warning,
 )
+from pyswarm.cli.removal import remove_named
 from pyswarm.cli.status import logs, ls, ps
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition
@@ -263,10 +264,7 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
 @JSON
 def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Remove services, and stop their tasks."""
-    with connected(control, write=True) as cluster:
-        for one in [cluster.services.get(name) for name in names]:
-            one.remove()
-    print_result({"removed": names}, *(f"{name}: removed" for name in names))
+    remove_named(control, "services", names)
 
 
 @click.command(
