@@ -262,7 +262,7 @@ class _Client:
         self,
         number: int,
         target: Any,
-        verb: Any,
+        method_name: Any,
         own: Any,
         args: Any,
         kwargs: Any,
@@ -273,7 +273,7 @@ class _Client:
             if not isinstance(scope, RequestScope):
                 raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
             wire = wire.with_handles(partial(self._handle, scope=scope))
-        thing, method = self._resolve(target, verb, own, scope)
+        thing, method = self._resolve(target, method_name, own, scope)
         value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
         return [await self._encoded(value), state, self._changed_about()]
@@ -285,15 +285,16 @@ class _Client:
         each other.
         """
         try:
-            target, verb, own, args, kwargs = question
-            _, method = self._resolve(target, verb, own)
+            target, method_name, own, args, kwargs = question
+            _, method = self._resolve(target, method_name, own)
             options = self._wire.decode(kwargs)
-            if verb == "events" and self._wire.peer_format < 3 and options.get("kinds") is None:
+            wants_all_events = method_name == "events" and options.get("kinds") is None
+            if wants_all_events and self._wire.peer_format < 3:
                 # An older client cannot decode a lock.
                 options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
             stream = method(*self._wire.decode(args), **options)
             if not isinstance(stream, Stream):
-                raise InvalidArgument(f"{target}.{verb} gives no stream")
+                raise InvalidArgument(f"{target}.{method_name} does not return a stream")
         except Exception as problem:
             return problem
         self._streams[number] = stream
