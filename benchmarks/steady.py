@@ -123,7 +123,7 @@ class Steady:
         if count > 1:
             self.leader.hold_disk()
             self.heartbeat(self.nodes[0])
-            self.leader.leadership.do(
+            self.leader.leadership.submit_internal(
                 SetNodeStates(((self.nodes[0], NodeState.READY, f"{first}"),))
             )
             self.leader.tick(0.0)  # this turn is in flight while the reports come

@@ -102,7 +102,7 @@ def refuses_a_removed_replica(patch: Patch) -> None:
 @planted("replicas", finds=NO_RETURN)
 def knows_members_only_by_their_logged_addresses(patch: Patch) -> None:
     """Replicas that have all moved cannot elect the leader that would record their addresses."""
-    patch.setattr(Manager, "locate", lambda self, peer: None)
+    patch.setattr(Manager, "update_address", lambda self, peer: None)
 
 
 @planted("replicas", seed=1, finds="a stopped node gets no tasks")

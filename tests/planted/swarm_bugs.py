@@ -127,13 +127,13 @@ def takes_workers_for_managers(patch: Patch) -> None:
         serve(self, attrs.evolve(identity, role=Role.MANAGER), addr, number, request)
 
     patch.setattr(NodeMachine, "_serve_forwarded", careless)
-    patch.setattr(Leadership, "knows_manager", lambda *_: True)
+    patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
 @planted("members", seed=1, finds="only managers ask")
 def obeys_a_former_manager(patch: Patch) -> None:
     """A manager that was demoted or removed still has its old certificate, and is believed."""
-    patch.setattr(Leadership, "knows_manager", lambda *_: True)
+    patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
 @planted("mixed", seed=12)

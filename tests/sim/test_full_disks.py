@@ -172,7 +172,7 @@ def test_acknowledging_before_persisting_is_reported(monkeypatch: pytest.MonkeyP
 
     def hasty(self: Manager, readies: Iterable[Ready]) -> None:
         for ready in (batch := list(readies)):
-            self._post(ready.messages_after_sync)
+            self._send(ready.messages_after_sync)
         write(self, batch)
 
     monkeypatch.setattr(Manager, "_write", hasty)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import trio
 
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.node.manager import MANAGERS
+from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.runtime.bootstrap import Prepare, Prepared, Settings
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.startup import at_once, entered
@@ -104,7 +104,7 @@ def with_retries(prepare: Prepare) -> Prepare:
             try:
                 return await prepare()
             except Unavailable as error:
-                if MANAGERS in error.details:
+                if MANAGER_COUNT_KEY in error.details:
                     raise
             await trio.sleep(RETRY_S)
 

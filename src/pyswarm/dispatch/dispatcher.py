@@ -93,9 +93,9 @@ class Dispatcher:
         self._attempts: dict[str, _Attempts] = {}
         self._reports: dict[str, _Report] = {}
         self.out: list[ToNode] = []  # the messages that ``take`` will return
-        self._slept = 0.0
+        self._overslept_s = 0.0
         self._deadline_of: dict[str, tuple[float, float]] = {}
-        """Node id → its deadline, and the value of ``_slept`` when it was set."""
+        """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
         self._deadlines: list[tuple[float, int, str]] = []
         self._tie = count()
         self._trust = trust_of(view)
@@ -286,7 +286,7 @@ class Dispatcher:
     def slept(self, seconds: float) -> None:
         """Add time in which the leader's process could not listen."""
         if seconds > LATE_TICK_S:
-            self._slept += seconds
+            self._overslept_s += seconds
 
     def expired(self, view: Reader, now: float) -> tuple[tuple[str, NodeState, str], ...]:
         """Return nodes whose deadline passed, as (id, new state, message), for the next turn."""
@@ -297,7 +297,7 @@ class Dispatcher:
             if expected != at:
                 continue
             late = now - at
-            lost = max(self._slept - slept, late if late > LATE_TICK_S else 0.0)
+            lost = max(self._overslept_s - slept, late if late > LATE_TICK_S else 0.0)
             if lost > 0.0:
                 self._set_deadline(node_id, now + min(lost, GRACE_PERIODS * self._period))
                 continue
@@ -406,7 +406,7 @@ class Dispatcher:
         return self._rng.uniform(self._period - jitter, self._period + jitter)
 
     def _set_deadline(self, node_id: str, deadline: float) -> None:
-        self._deadline_of[node_id] = deadline, self._slept
+        self._deadline_of[node_id] = deadline, self._overslept_s
         heapq.heappush(self._deadlines, (deadline, next(self._tie), node_id))
 
 

@@ -423,10 +423,12 @@ class Node(Serializable):
         return self.description.hostname if self.description else ""
 
     @property
-    def wants_seat(self) -> bool:
+    def should_be_manager(self) -> bool:
         """Whether the node should be a Raft member: its desired role is manager, and it has not
         left."""
         return self.spec.desired_role is Role.MANAGER and not self.left_seat
+
+    wants_seat = should_be_manager  # the name in earlier releases
 
 
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"

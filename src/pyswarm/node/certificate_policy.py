@@ -13,7 +13,7 @@ from pyswarm.orchestrator.certificates import ROTATE
 def role_for(node: Node) -> Role:
     """Return the role for a certificate of this node. Peers must accept a new manager's messages
     before it is a Raft member, and a former manager's until it has left the Raft group."""
-    wanted = node.wants_seat or node.role is Role.MANAGER
+    wanted = node.should_be_manager or node.role is Role.MANAGER
     return Role.MANAGER if wanted else Role.WORKER
 
 

@@ -27,9 +27,9 @@ class ClusterClock:
 
     def __init__(self, stamp: float, wall: float, now: float) -> None:
         self._offset = max(stamp, wall) - now
-        self.read(wall, now)
+        self.set_wall_clock(wall, now)
 
-    def read(self, wall: float, now: float) -> None:
+    def set_wall_clock(self, wall: float, now: float) -> None:
         """Note what the wall clock shows at monotonic ``now``."""
         self._wall_ahead = wall - now
 
@@ -50,27 +50,27 @@ class ClusterClock:
         return at - self._offset
 
 
-def _long() -> Durations:
+def _long_durations() -> Durations:
     return Durations(LONG)
 
 
 @attrs.frozen(eq=False)
-class Times:
+class Timings:
     """Durations since this node became a manager."""
 
-    transactions: Durations = attrs.field(factory=_long)
+    transactions: Durations = attrs.field(factory=_long_durations)
     """The leader's turns, from the decision until a majority has them on disk."""
-    starts: Durations = attrs.field(factory=_long)
+    starts: Durations = attrs.field(factory=_long_durations)
     """Tasks, from their creation until they run, as the leader learns it."""
-    snapshots: Durations = attrs.field(factory=_long)
+    snapshots: Durations = attrs.field(factory=_long_durations)
     """Snapshots, from their capture until they are on disk."""
-    writes: Durations = attrs.field(factory=_long)
+    writes: Durations = attrs.field(factory=_long_durations)
     """Requests to the swarm, from the call on this manager until they are carried out."""
-    reads: Durations = attrs.field(factory=_long)
+    reads: Durations = attrs.field(factory=_long_durations)
     """Reads that had to wait until this manager knew the latest state. Other reads take a few
     microseconds, and measuring them would slow them down by about 14%."""
 
-    def note(self, change: Change) -> None:
+    def record_task_start(self, change: Change) -> None:
         """Count a task that the leader has just seen running."""
         old, new = change.old, change.new
         if new is not None and new.running_at and old is not None and not old.running_at:
@@ -78,4 +78,6 @@ class Times:
 
     def histograms(self) -> dict[str, Histogram]:
         """Return the current counts by name."""
-        return {field.name: getattr(self, field.name).histogram() for field in attrs.fields(Times)}
+        return {
+            field.name: getattr(self, field.name).histogram() for field in attrs.fields(Timings)
+        }

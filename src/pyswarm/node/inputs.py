@@ -15,7 +15,7 @@ from pyswarm.model import Identity, Request
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Barrier
 
-CALLS_TOGETHER = 64
+CALL_BATCH_MAX = 64
 """The most calls that the machine gets as one input. More would keep other tasks of the loop
 waiting."""
 
@@ -139,13 +139,13 @@ NodeInput = (
 )
 
 
-def gathered(inbox: deque[Any]) -> Any:
+def take_next_input(inbox: deque[Any]) -> Any:
     """Take the next input from ``inbox``; calls that wait together become one ``CallBatch``."""
     first = inbox.popleft()
     if not (inbox and _can_share(first) and _can_share(inbox[0])):
         return first
     calls = [first]
-    while inbox and len(calls) < CALLS_TOGETHER and _can_share(inbox[0]):
+    while inbox and len(calls) < CALL_BATCH_MAX and _can_share(inbox[0]):
         calls.append(inbox.popleft())
     return CallBatch(tuple(calls))
 

@@ -51,11 +51,16 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node import control, replacement, voters
 from pyswarm.node.admission import Admission
-from pyswarm.node.clock import ClusterClock, Times, earlier
+from pyswarm.node.clock import ClusterClock, Timings, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
 from pyswarm.node.locks import LockTimers, check_fences, expire_lock
-from pyswarm.node.membership import RaftMembership, check_demotion, holder, manager_addresses
+from pyswarm.node.membership import (
+    RaftMembership,
+    check_demotion,
+    manager_addresses,
+    node_of_member,
+)
 from pyswarm.node.networks import create_predefined
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.outbox import Outbox
@@ -64,7 +69,7 @@ from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
 from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import Supervisor
-from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal, kind_of, run_requests
+from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal_error, kind_of, run_requests
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
@@ -80,14 +85,14 @@ QUEUE_MAX = 10_000
 OBJECTS_PER_STEP = 2_000
 """Objects read in one step of rebuilding. Most take 1 to 3 µs, and one with leases takes 30."""
 
-UNSETTLED_PER_TURN = TURN_CHANGES_MAX // 2
+UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 """The number of nodes that a new leader sets to *unknown* in one turn."""
 
 UNKNOWN_BATCH_BYTES = TURN_BYTES_MAX // 2 + 1
 """The size that is charged for each such batch of nodes, so that a turn contains only one batch and
 still has room for small requests."""
 
-UNHEARD = f"{RECONNECTING}, and has not answered the new leader"
+SILENT_MANAGER_MESSAGE = f"{RECONNECTING}, and has not answered the new leader"
 """The status message of a manager whose failure may have caused the election. Such a manager gets
 no new tasks."""
 
@@ -115,7 +120,7 @@ class Leadership:
         *,
         now: float,
         wall: float,
-        times: Times,
+        times: Timings,
         lock_timers: LockTimers | None = None,
     ) -> None:
         self.term: int = replica.term
@@ -136,13 +141,13 @@ class Leadership:
         self._queue: deque[Work] = deque()
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
-        self._membership: int | None = None
+        self._membership_index: int | None = None
         self._supervisor = Supervisor(
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
         self._managers = replica.configuration, manager_addresses(replica.configuration)
         self._quiet_until = self._review_at = float("-inf")
-        self._now = self._began = now
+        self._now = self._started_at = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
         self._lock_timers.align(store, now)
@@ -166,14 +171,14 @@ class Leadership:
     def _start_components(self, now: float) -> None:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
         self._supervisor.start(self.clock.at(now))
-        self._build(now)
+        self._rebuild_reconcilers(now)
         self._built_in_this_step = bool(self._supervisor.unbuilt)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
         self.members = RaftMembership(self._store)
         nodes = [node.id for node in self._store.nodes()]
-        for first in range(0, len(nodes), UNSETTLED_PER_TURN):
-            batch = nodes[first : first + UNSETTLED_PER_TURN]
+        for first in range(0, len(nodes), UNKNOWN_NODES_PER_TURN):
+            batch = nodes[first : first + UNKNOWN_NODES_PER_TURN]
             self._queue.appendleft(
                 Work(
                     partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica),
@@ -182,7 +187,7 @@ class Leadership:
                 )
             )
 
-    def _build(self, now: float) -> None:
+    def _rebuild_reconcilers(self, now: float) -> None:
         """Rebuild the next reconcilers; in a large swarm, only one per step. If the leader sent
         nothing until all were rebuilt, the followers would elect another leader, which would have
         the same problem."""
@@ -264,7 +269,9 @@ class Leadership:
             self._out.observe("manager.replaced", "warning", old=old.id, new=node.id)
         return node
 
-    def do(self, body: Any, done: Callable[[Any, SwarmError | None], None] | None = None) -> None:
+    def submit_internal(
+        self, body: Any, done: Callable[[Any, SwarmError | None], None] | None = None
+    ) -> None:
         """Queue an internal request of the leader. No request record is stored for it."""
         self._queue.append(
             Work(lambda tx: control.run(tx, body, self._context), done or _ignore_outcome)
@@ -281,7 +288,7 @@ class Leadership:
             return
         if rejoin is not None:
             self._out.observe("replica.rejoined", replica=node_id)
-            self.do(rejoin)
+            self.submit_internal(rejoin)
 
         def done(_: Node | None, error: SwarmError | None) -> None:
             # Read the store: if registering changed nothing, `_` lacks the turn's other changes.
@@ -289,7 +296,7 @@ class Leadership:
             if node is not None and error is None and node.state is not NodeState.DISCONNECTED:
                 dispatcher.opened(node, addr, self._store, self.managers(), self._now)
 
-        self.do(body, done)
+        self.submit_internal(body, done)
 
     def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:
         """Return the request that readmits an unknown node, if it is a replica that the swarm
@@ -302,11 +309,11 @@ class Leadership:
         token = swarm.root_ca.manager_token
         return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)
 
-    def knows_manager(self, node_id: str) -> bool:
+    def is_manager(self, node_id: str) -> bool:
         """Return whether the leader's store (not a certificate) says that the node is or becomes a
         manager."""
         node = self._store.node(node_id)
-        return node is not None and (node.wants_seat or node.role is Role.MANAGER)
+        return node is not None and (node.should_be_manager or node.role is Role.MANAGER)
 
     def managers(self) -> tuple[Any, ...]:
         """Return the addresses of the managers."""
@@ -323,14 +330,14 @@ class Leadership:
         if self._turn is not None:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
-            self.do(SetNodeStates(silent))
+            self.submit_internal(SetNodeStates(silent))
         for id, renewals in self._lock_timers.take_expired(now):
             self._queue.append(
                 Work(partial(expire_lock, id=id, renewals=renewals), _ignore_outcome)
             )
         if self._supervisor.unbuilt:
             if not self._built_in_this_step:  # that step has also read the store for the dispatcher
-                self._build(now)
+                self._rebuild_reconcilers(now)
             self._built_in_this_step = False
             return
         if self._schedules.are_used:
@@ -338,19 +345,23 @@ class Leadership:
         if self._succession.missing and self._deciding is None:
             self._succession.hand_over(now)
         # During a leadership transfer nothing is proposed, and requests continue waiting.
-        while self._turn is None and self._membership is None and self._replica.transferee is None:
+        while (
+            self._turn is None
+            and self._membership_index is None
+            and self._replica.transferee is None
+        ):
             if self._deciding is None and (self._propose_membership() or self._review_replicas()):
                 continue
-            if not self._open(now):
+            if not self._advance_turn(now):
                 break
 
-    def post(self) -> None:
+    def send_to_agents(self) -> None:
         """Send the dispatcher's pending messages to the agents."""
         if self.dispatcher is not None and self.dispatcher.out:
             for one in self.dispatcher.take():
                 self._out.send(one.node_id, one.addr, one.message)
 
-    def _open(self, now: float) -> bool:
+    def _advance_turn(self, now: float) -> bool:
         """Decide the next turn, or the next slice of a large one; propose it once it is decided.
         Return True if there was nothing to propose, so that another turn may follow at once."""
         deciding = self._deciding
@@ -358,7 +369,7 @@ class Leadership:
             cluster_now = self.clock.at(now)
             if not (self._queue or self._is_due(cluster_now)):
                 return False
-            works = self._collect()
+            works = self._take_work()
             deciding = _PendingDecision(works, self._decide(works, cluster_now))
         self._deciding = None
         try:
@@ -367,7 +378,7 @@ class Leadership:
             turn, entry = end.value
         except Exception as problem:
             for work in deciding.works:
-                work.done(None, internal(problem))
+                work.done(None, internal_error(problem))
             raise
         else:
             self._deciding = deciding
@@ -406,7 +417,7 @@ class Leadership:
                     exc=answer.error.__cause__,
                 )
 
-    def _collect(self) -> list[Work]:
+    def _take_work(self) -> list[Work]:
         """Take the waiting work that fits in one turn, and the agents' reports."""
         works: list[Work] = []
         size = 0
@@ -416,10 +427,10 @@ class Leadership:
                 break
             works.append(self._queue.popleft())
         if self.dispatcher is not None and self.dispatcher.has_reports:
-            works.extend(self._reports(self.dispatcher))
+            works.extend(self._status_report_work(self.dispatcher))
         return works
 
-    def _reports(self, dispatcher: Dispatcher) -> Iterable[Work]:
+    def _status_report_work(self, dispatcher: Dispatcher) -> Iterable[Work]:
         me = self._config.identity.node_id
         reports = dispatcher.take_reports(TURN_CHANGES_MAX // 2, bytes_max=TURN_BYTES_MAX)
         for node_id, sequence, statuses in reports:
@@ -450,7 +461,7 @@ class Leadership:
             run = partial(run_due, service_id=service_id, wall=wall)
             self._queue.append(Work(run, _ignore_outcome))
 
-    def settles(self, index: int, term: int) -> Transaction | None:
+    def transaction_for(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
         it."""
         turn = self._turn
@@ -458,7 +469,7 @@ class Leadership:
             return None
         return turn.tx
 
-    def settled(self, commit: Commit, now: float) -> None:
+    def on_commit(self, commit: Commit, now: float) -> None:
         """Answer the callers of the turn that was just installed, and notify the affected nodes."""
         self._now = now
         turn, self._turn = self._turn, None
@@ -472,19 +483,19 @@ class Leadership:
                 self.dispatcher.committed(commit.changes, self._store, self.managers(), now)
         self._answer(turn)
 
-    def membership_applied(self, index: int) -> None:
+    def on_membership_applied(self, index: int) -> None:
         """Send the new managers to the agents, after a membership change was committed."""
-        if self._membership is not None and index >= self._membership:
-            self._membership, self._review_at = None, self._now
+        if self._membership_index is not None and index >= self._membership_index:
+            self._membership_index, self._review_at = None, self._now
         if self.dispatcher is not None:
             self.dispatcher.managers_changed(self._store, self.managers())
 
     def _note_changes(self, changes: Iterable[Change]) -> None:
         if self.members is not None:
-            self.members.committed(changes)
+            self.members.on_commit(changes)
         for change in changes:
             if change.kind == "task":
-                self._times.note(change)
+                self._times.record_task_start(change)
             elif change.kind == "service":
                 self._schedules.note(change.id, change.new)
             elif change.kind == "swarm" and change.new is not None and self.dispatcher:
@@ -508,9 +519,9 @@ class Leadership:
 
     def _propose_membership(self) -> bool:
         configuration = self._replica.configuration
-        if self.members is None or self.members.is_still(configuration):
+        if self.members is None or self.members.is_reconciled(configuration):
             return False
-        if self.members.behind(self._store, configuration):
+        if self.members.needs_write(self._store, configuration):
             members = self.members
             self._queue.appendleft(
                 Work(lambda tx: members.write(tx, configuration), _ignore_outcome)
@@ -519,7 +530,7 @@ class Leadership:
         caught_up = self._replica.caught_up()
         for change in self.members.changes(self._store, configuration, caught_up):
             with suppress(SwarmError):
-                self._membership = self._replica.propose_membership(change)
+                self._membership_index = self._replica.propose_membership(change)
                 return True
         return False
 
@@ -536,13 +547,14 @@ class Leadership:
         nodes = {
             member.id: node
             for member in replica.configuration.members
-            if (node := store.node(holder(member).node_id)) is not None and node.wants_seat
+            if (node := store.node(node_of_member(member).node_id)) is not None
+            and node.should_be_manager
         }
-        cluster_now, led_s = self.clock.at(self._now), self._now - self._began
+        cluster_now, led_s = self.clock.at(self._now), self._now - self._started_at
         states = voters.member_states(replica, nodes, cluster_now, led_s=led_s, tick_s=tick_s)
         for change in voters.vote_changes(states, cluster_now):
             with suppress(SwarmError):
-                self._membership = replica.propose_membership(change)
+                self._membership_index = replica.propose_membership(change)
                 if isinstance(change, PromoteMember):
                     self._out.observe("voter.added", replica=nodes[change.id].id)
                 else:
@@ -567,7 +579,7 @@ class Leadership:
         """True if no work is in progress or queued, so that all changes are committed."""
         reports = self.dispatcher is not None and self.dispatcher.has_reports
         waiting = self._queue or self._supervisor.unbuilt or self._deciding or reports
-        return self._turn is None and self._membership is None and not waiting
+        return self._turn is None and self._membership_index is None and not waiting
 
     @property
     def reconcilers(self) -> list[Reconciling]:
@@ -579,7 +591,7 @@ class Leadership:
         is_deciding = self._deciding is not None and self._replica.transferee is None
         if self._supervisor.unbuilt or is_deciding:
             return self._now
-        if self._turn is not None or self._membership is not None:
+        if self._turn is not None or self._membership_index is not None:
             return None
         first = self.dispatcher.wake_at() if self.dispatcher is not None else None
         # No turn opens during a leadership transfer, so a reconciler's deadline would stay due.
@@ -654,8 +666,8 @@ def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Repli
         if node is None or node.state in (NodeState.DOWN, NodeState.DISCONNECTED):
             continue
         if node.manager is not None and node.manager.member_id not in (replica.id, *heard):
-            message = UNHEARD
-        elif is_up(node) or node.message == UNHEARD:
+            message = SILENT_MANAGER_MESSAGE
+        elif is_up(node) or node.message == SILENT_MANAGER_MESSAGE:
             message = RECONNECTING
         else:
             continue  # it has joined, but never opened a session

@@ -166,7 +166,7 @@ class NodeMachine:
         if self.halted:
             return ()
         if self.manager is not None:
-            self.manager.catch_up(now)
+            self.manager.skip_idle_ticks(now)
         if type(input) is FromPeer:  # the most common input
             self._from_peer(input.identity, input.addr, input.message)
         else:
@@ -193,14 +193,14 @@ class NodeMachine:
         match input:
             case Persisted() | SnapshotSaved() | KeysWrapped():
                 if self.manager is not None:
-                    self.manager.disk_answered(input)
+                    self.manager.on_disk_result(input)
             case Call():
                 self._call(input)
             case Wake(wall):
                 self._wall_offset = wall - self._now
                 self._seed_known_managers()
                 if self.manager is not None:
-                    self.manager.woken(wall, self._now)
+                    self.manager.set_wall_clock(wall, self._now)
             case CallBatch(calls):
                 for call in calls:
                     self._call(call)
@@ -212,7 +212,7 @@ class NodeMachine:
             case PeersFound(managers, leader_addr):
                 if self.manager is not None:
                     for peer in managers:
-                        self.manager.locate(peer)
+                        self.manager.update_address(peer)
                 self._step_agent(ManagersKnown(managers, leader_addr))
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
@@ -238,7 +238,7 @@ class NodeMachine:
             manager.work(now)
             made_progress = not manager.replica.is_idle and manager.drain(now)
             if manager.leadership is not None:
-                manager.leadership.post()
+                manager.leadership.send_to_agents()
             if manager.has_changed:
                 self._follow_leader(manager)
             if out.to_self and out.has_many_own_tasks():
@@ -303,7 +303,7 @@ class NodeMachine:
     def _is_removed(self, refusal: SessionRefused) -> bool:
         """Return whether a manager's refusal means that this node was removed for good."""
         node = self.agent.node
-        may_rejoin = policy_in(self.config.description) and (node is None or node.wants_seat)
+        may_rejoin = policy_in(self.config.description) and (node is None or node.should_be_manager)
         if may_rejoin and refusal.code != REMOVED_CODE:
             return False  # the leader admits an unknown replica again with its next session
         return self._removal.refused(refusal, self.agent.session_id, self._now)
@@ -311,7 +311,7 @@ class NodeMachine:
     def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
         manager = self.manager
         if manager is not None:
-            manager.received(peer, message)
+            manager.receive(peer, message)
         if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
             # The sender considers this node a Raft member, which this node does not know yet: ask
             # that manager.
@@ -408,7 +408,7 @@ class NodeMachine:
             control.check_request(request)
             # On the leader, `submit` checks this.
             if self.manager is not None and self.manager.leadership is None:
-                self.manager.check_known(request.body)
+                self.manager.check_format(request.body)
         except SwarmError as error:
             done(None, error)
             return
@@ -416,10 +416,10 @@ class NodeMachine:
         if manager is None:
             done(None, FailedPrecondition(NOT_A_MANAGER))
         elif manager.leadership is not None:
-            manager.notices.requested(self._now, is_alone=manager.leadership.is_idle)
+            manager.notices.on_local_request(self._now, is_alone=manager.leadership.is_idle)
             manager.leadership.submit(request, done)
         elif (leader := manager.leader) is None or leader.node_id == self.node_id:
-            done(None, manager.no_leader())
+            done(None, manager.no_leader_error())
         else:
             # The leader may not know the newer fields.
             format = manager.store.swarm.format if manager.store.has_swarm else 1
@@ -441,14 +441,16 @@ class NodeMachine:
             return
         elif leadership is None:
             answer(None, Unavailable("raft: this manager is not the leader"))
-        elif not leadership.knows_manager(identity.node_id):
+        elif not leadership.is_manager(identity.node_id):
             # Its certificate is older than its demotion, or than the list of removed nodes.
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
             answer(None, Unavailable(f"node {identity.node_id} is not a manager of this swarm"))
         else:
             assert self.manager is not None
             follower = self.manager.member_id_of(identity.node_id)
-            self.manager.notices.forwarded(self._now, follower, is_alone=leadership.is_idle)
+            self.manager.notices.on_forwarded_request(
+                self._now, follower, is_alone=leadership.is_idle
+            )
             self.manager.expedite(identity.node_id)
             leadership.submit(request, answer)
 
@@ -504,7 +506,7 @@ class NodeMachine:
         self.manager = Manager(
             self.config, log, self._out, self._rng.child(f"seat {log.member_id}"), now=self._now
         )
-        self.manager.woken(self._now + self._wall_offset, self._now)
+        self.manager.set_wall_clock(self._now + self._wall_offset, self._now)
 
     def _note_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         if managers and managers != self._managers:
@@ -530,7 +532,7 @@ class NodeMachine:
             if manager.replica.removed:
                 self._leave_raft_group()
             elif manager.replica.forgot:
-                self._halt("failed", manager.disk_lost)
+                self._halt("failed", manager.disk_lost_error)
                 return
         if node is None:
             return

@@ -1,6 +1,6 @@
 """The manager role of a node: its replica of the log, and the store that the log is applied to.
 
-It carries out Raft's instructions (``Ready``): it sends messages, writes batches to the disk, holds
+It executes Raft's instructions (``Ready``): it sends messages, writes batches to the disk, holds
 back votes and acknowledgements until they are on disk, and applies committed entries to the store.
 While it leads and has applied its term's no-op, it also has the
 :class:`~pyswarm.node.leadership.Leadership`.
@@ -19,13 +19,13 @@ from pyswarm.errors import ResourceExhausted, SwarmError, Unavailable
 from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import policy_in
 from pyswarm.model.session import ManagerAddress
-from pyswarm.node.clock import Times
+from pyswarm.node.clock import Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
-from pyswarm.node.membership import context, holder
+from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.notices import CommitNotices
 from pyswarm.node.outbox import Outbox
@@ -63,8 +63,8 @@ NO_LEADER = (
     "Make sure more than half of the managers are online."
 )
 
-JOIN_ANEW = "start it from its original directory, or remove the node and join it again"
-MANAGERS = "managers"
+REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
+MANAGER_COUNT_KEY = "managers"
 """The key in an error's details for the number of managers, if too few can be reached. A caller
 that finds it need not retry soon, because that rarely changes quickly."""
 
@@ -96,42 +96,40 @@ class Manager:
         votes."""
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
-        self._wrapped_by: bytes | None = None
+        self._wrapping_key: bytes | None = None
         self._reads: dict[object, _Read] = {}
         self._new_read: _Read | None = None
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
         self._indexed_configuration: Configuration | None = None
-        self._configured_addresses: dict[
-            int, ManagerAddress
-        ] = {}  # the members of that configuration
-        self._member_addresses: dict[
-            int, ManagerAddress
-        ] = {}  # the same, at their latest known addresses
+        self._configured_addresses: dict[int, ManagerAddress] = {}
+        """The members of that configuration, at the addresses that it records."""
+        self._member_addresses: dict[int, ManagerAddress] = {}
+        """The same members, at their latest known addresses."""
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._last_heard_at: dict[int, float] = {}
         self.confirmed_at: float = 0.0
         """The wall-clock time of the last message from the leader, or to this member as leader."""
-        self._began = self._leader_heard_at = now
+        self._started_at = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         if policy_in(config.description) is not None:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
-        self.replica: Replica = self._replica(log)
+        self.replica: Replica = self._create_replica(log)
         self._pipeline = Pipeline(self.replica)
         self.notices: CommitNotices = CommitNotices(self.replica)
         self.snapshots: Snapshots = Snapshots(
             self.replica, out, log.snapshot.index if log.snapshot else 0
         )
-        self.times: Times = Times()
+        self.times: Timings = Timings()
         self._lock_timers = LockTimers()
         self._wrap_keys()
         if len(self.replica.configuration.voters) == 1:
             self.replica.campaign()
 
-    def _replica(self, log: RecoveredLog) -> Replica:
+    def _create_replica(self, log: RecoveredLog) -> Replica:
         return Replica(
             self._raft_config,
             self._rng.child("raft"),
@@ -149,19 +147,19 @@ class Manager:
         is_new = log.hard_state == HardState() and log.snapshot is None and not log.entries
         if config.bootstrap is None or not is_new:
             return None
-        me = Member(log.member_id, True, context(config.identity.node_id, config.addr))
+        me = Member(log.member_id, True, member_context(config.identity.node_id, config.addr))
         return Configuration((me,), log.member_id + 1)
 
     # -- inputs -----------------------------------------------------------------------------
 
-    def received(self, peer: ManagerAddress, message: Message) -> None:
+    def receive(self, peer: ManagerAddress, message: Message) -> None:
         """Process a peer's Raft message, if the sender's member id belongs to that peer."""
-        member_node = self._member_nodes().get(message.from_)
+        member_node = self._addresses_by_member().get(message.from_)
         if member_node is not None and member_node.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
             return
         if member_node is not None and member_node.addr != peer.addr:
-            self.locate(peer)
+            self.update_address(peer)
         self._peers[message.from_] = peer
         self._last_heard_at[message.from_] = self._now
         self.replica.step(message)
@@ -170,21 +168,21 @@ class Manager:
         if self.replica.leader == message.from_:
             self._leader_heard_at = self._now
 
-    def locate(self, peer: ManagerAddress) -> None:
+    def update_address(self, peer: ManagerAddress) -> None:
         """Use this address for a member, until the log or a message has another one."""
-        members = self._member_nodes()
+        members = self._addresses_by_member()
         for id, known in members.items():
             if known.node_id == peer.node_id and known != peer and id != self.replica.id:
                 members[id], self.has_changed = peer, True
 
-    def woken(self, wall: float, now: float) -> None:
+    def set_wall_clock(self, wall: float, now: float) -> None:
         """Note the wall clock's time."""
         self._wall_offset = wall - now
         self._woken_at = now
         if self.leadership is not None:
-            self.leadership.clock.read(wall, now)
+            self.leadership.clock.set_wall_clock(wall, now)
 
-    def catch_up(self, now: float) -> None:
+    def skip_idle_ticks(self, now: float) -> None:
         """Apply the ticks that passed while this member slept, as far as they only advance the
         replica's clock. Call this before any input that depends on the time."""
         if now < self._next_tick or not (idle_ticks := self.replica.quiet_ticks()):
@@ -219,7 +217,7 @@ class Manager:
     def _extend_timeouts(self, seconds: float) -> None:
         """Extend all timeouts by the time that this node overslept, because it cannot conclude that
         its peers were silent during that time."""
-        self._began += seconds
+        self._started_at += seconds
         self._leader_heard_at += seconds
         self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
@@ -235,7 +233,7 @@ class Manager:
             self.leadership,
         )
         if idle_ticks and leadership is None and self.replica.role is not LEADER:
-            idle_ticks -= 1  # see ``catch_up``
+            idle_ticks -= 1  # see ``skip_idle_ticks``
         at = self._next_tick + idle_ticks * tick_s
         if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest
@@ -246,11 +244,11 @@ class Manager:
         if leadership is not None:
             if (due := leadership.wake_at()) is not None and due < at:
                 at = due
-            if self.notices.due_at < at and self.replica.has_news:
+            if self.notices.due_at < at and self.replica.has_commit_notice:
                 at = self.notices.due_at
         return at
 
-    def disk_answered(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
+    def on_disk_result(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
         """Handle the result of a log write, a snapshot write or a change of keys."""
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
             return  # an answer about the log of a former member id
@@ -282,7 +280,7 @@ class Manager:
     def _send_after_sync(self, number: int) -> None:
         for ready in self._pipeline.safe(number):
             if ready.messages_after_sync:
-                self._post(ready.messages_after_sync)
+                self._send(ready.messages_after_sync)
             self.replica.advance(ready)
 
     def _write(self, readies: Iterable[Ready]) -> None:
@@ -297,12 +295,12 @@ class Manager:
         replica, leadership, made_progress = self.replica, self.leadership, False
         while not replica.is_idle and (ready := replica.ready()) is not None:
             if ready.messages:
-                self._post(ready.messages)
+                self._send(ready.messages)
             for id in ready.lost_disks:
                 self.out.observe("peer.disk-lost", "warning", error=str(DiskLost(id, is_copy=True)))
             if self._pipeline.is_clear(ready):
                 if ready.messages_after_sync:
-                    self._post(ready.messages_after_sync)
+                    self._send(ready.messages_after_sync)
                 replica.advance(ready)
             elif self._pipeline.take(ready):
                 self._write((ready,))
@@ -319,21 +317,21 @@ class Manager:
             self._sync_leadership()  # a new leader becomes active once its first entry is applied
         return made_progress or self.leadership is not leadership
 
-    def _post(self, messages: Iterable[Message]) -> None:
-        members = self._member_nodes()
+    def _send(self, messages: Iterable[Message]) -> None:
+        members = self._addresses_by_member()
         for message in messages:
             peer = members.get(message.to) or self._peers.get(message.to)
             if peer is not None:
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message))
 
-    def _member_nodes(self) -> dict[int, ManagerAddress]:
+    def _addresses_by_member(self) -> dict[int, ManagerAddress]:
         """Return the nodes of the configuration by Raft member id. Other members are reached at the
         address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._indexed_configuration:
             self._indexed_configuration = configuration
             before = self._configured_addresses
             self._configured_addresses = {
-                member.id: holder(member) for member in configuration.members
+                member.id: node_of_member(member) for member in configuration.members
             }
             self._member_addresses = {
                 id: self._member_addresses[id] if before.get(id) == node else node
@@ -344,11 +342,11 @@ class Manager:
         return self._member_addresses
 
     @property
-    def disk_lost(self) -> DiskLost | None:
+    def disk_lost_error(self) -> DiskLost | None:
         """The error with which this member must stop if its log is an outdated copy, or None."""
         if not self.replica.forgot:
             return None
-        return DiskLost(self.replica.id, is_copy=True, hint=JOIN_ANEW)
+        return DiskLost(self.replica.id, is_copy=True, hint=REJOIN_HINT)
 
     @property
     def is_restoring(self) -> bool:
@@ -391,24 +389,24 @@ class Manager:
             if entry.kind is NORMAL:
                 self._install(entry)
             elif entry.kind is EntryKind.MEMBERSHIP and self.leadership is not None:
-                self.leadership.membership_applied(entry.index)
+                self.leadership.on_membership_applied(entry.index)
         if ready.committed:
             self._wrap_keys()
         for number, _ in ready.reads:
             self._end_read(number, None)
         for number in ready.aborted_reads:
-            self._end_read(number, self.no_leader())
+            self._end_read(number, self.no_leader_error())
 
     def _install(self, entry: Entry) -> None:
         """Install a committed entry: the leader installs the transaction that it decided, other
         members apply the entry."""
         leadership = self.leadership
-        tx = leadership.settles(entry.index, entry.term) if leadership is not None else None
+        tx = leadership.transaction_for(entry.index, entry.term) if leadership is not None else None
         if leadership is not None and tx is not None and self._still_leads():
             commit = self.store.install(tx)
             self.out.add(Published(commit))
-            leadership.settled(commit, self._now)
-            self.notices.committed(self._now)
+            leadership.on_commit(commit, self._now)
+            self.notices.on_commit(self._now)
             if self._raft_config.batch_learners:
                 for kind, _, new, _ in commit.changes:
                     if kind == "lock" and new is not None and new.is_held:
@@ -501,11 +499,11 @@ class Manager:
         """Wrap the disk's keys with the unlock key of the swarm object, if it has changed. This
         also happens at every start, since the node may have stopped before the keys were
         wrapped."""
-        if self.store.has_swarm and (swarm := self.store.swarm).unlock_key != self._wrapped_by:
-            self._wrapped_by = swarm.unlock_key
+        if self.store.has_swarm and (swarm := self.store.swarm).unlock_key != self._wrapping_key:
+            self._wrapping_key = swarm.unlock_key
             self.out.add(WrapKeys(swarm.unlock_key, swarm.version))
 
-    def check_known(self, body: object) -> None:
+    def check_format(self, body: object) -> None:
         """Raise ``FailedPrecondition`` if a request has fields that some managers do not know."""
         if self.store.has_swarm:
             check_within(body, self.store.swarm.format)
@@ -513,7 +511,7 @@ class Manager:
     # -- reads ------------------------------------------------------------------------------
 
     @property
-    def knows_all(self) -> bool:
+    def is_sole_voting_leader(self) -> bool:
         """Whether this store is certainly up to date: this member leads, and is the only voter."""
         return self.leadership is not None and len(self.replica.configuration.voters) == 1
 
@@ -533,7 +531,7 @@ class Manager:
         except ResourceExhausted as error:
             self._end_read(number, error)
         except SwarmError:
-            self._end_read(number, self.no_leader())
+            self._end_read(number, self.no_leader_error())
 
     def _end_read(self, number: object, error: SwarmError | None) -> None:
         read = self._reads.pop(number, None)
@@ -545,13 +543,15 @@ class Manager:
             number, oldest = next(iter(self._reads.items()))
             if now < oldest.deadline:
                 return
-            self._end_read(number, self.no_leader())
+            self._end_read(number, self.no_leader_error())
 
-    def no_leader(self) -> Unavailable:
+    def no_leader_error(self) -> Unavailable:
         """Return the error for a swarm without a leader, with the number of reachable managers."""
         status = self.replica.status()
         voters = status.configuration.voters
-        reachable = sum(1 for voter in voters if voter == self.replica.id or self.hears(voter))
+        reachable = sum(
+            1 for voter in voters if voter == self.replica.id or self.is_reachable(voter)
+        )
         hint = (
             f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
             "are needed"
@@ -559,16 +559,16 @@ class Manager:
         if self.disk_error:
             hint += f"; this one does not lead: {self.disk_error}"
         return Unavailable(
-            NO_LEADER, hint=hint, details={"reachable": reachable, MANAGERS: len(voters)}
+            NO_LEADER, hint=hint, details={"reachable": reachable, MANAGER_COUNT_KEY: len(voters)}
         )
 
-    def hears(self, member_id: int) -> bool:
+    def is_reachable(self, member_id: int) -> bool:
         """Return whether a message from the member arrived within three election timeouts, in which
         every running member campaigns or votes. After a start, all members count as reachable for
         that long."""
         timeout_s = self._raft_config.election_timeout_ticks * self.config.tick_s
         # Followers get messages only from their leader, so silence counts from its loss.
-        heard_at = max(self._last_heard_at.get(member_id, self._began), self._leader_heard_at)
+        heard_at = max(self._last_heard_at.get(member_id, self._started_at), self._leader_heard_at)
         return self._now - heard_at <= 3 * timeout_s
 
     @property
@@ -576,7 +576,9 @@ class Manager:
         """The node that leads, as far as this member knows."""
         leader = self.replica.leader
         return (
-            None if leader is None else self._member_nodes().get(leader) or self._peers.get(leader)
+            None
+            if leader is None
+            else self._addresses_by_member().get(leader) or self._peers.get(leader)
         )
 
     def close(self) -> None:

@@ -40,22 +40,22 @@ from pyswarm.raft import (
 )
 from pyswarm.store import Change, Reader, Transaction
 
-DISMISSED = "the swarm was recreated without this manager"
+LEFT_OUT_MESSAGE = "the swarm was recreated without this manager"
 """The message of a manager that ``force_new_cluster`` left out, until it returns as a worker."""
 
 
-def context(node_id: str, addr: str) -> bytes:
+def member_context(node_id: str, addr: str) -> bytes:
     """Return a member's context in the configuration: its node id and its address."""
     return f"{node_id} {addr}".encode()
 
 
-def holder(member: Member) -> ManagerAddress:
+def node_of_member(member: Member) -> ManagerAddress:
     """Return the node that a Raft member belongs to."""
-    return _holder(member.context)
+    return _parse_context(member.context)
 
 
 @lru_cache(maxsize=1024)  # needed for every member in each of the leader's reviews
-def _holder(context: bytes) -> ManagerAddress:
+def _parse_context(context: bytes) -> ManagerAddress:
     node_id, _, addr = context.decode().partition(" ")
     return ManagerAddress(node_id, addr)
 
@@ -70,17 +70,17 @@ class RaftMembership:
         """The ids of the managers that ``Cluster.form`` started."""
         self._reconciled_configuration: Configuration | None = None
         for node in view.nodes():
-            self._note(node.id, node)
+            self._track(node.id, node)
 
-    def committed(self, changes: Iterable[Change]) -> None:
+    def on_commit(self, changes: Iterable[Change]) -> None:
         """Note nodes that joined, left, or have another desired role."""
         for change in changes:
             if change.kind == "node" and _concerns_membership(change.old, change.new):
                 self._reconciled_configuration = None
-                self._note(change.id, change.new)
+                self._track(change.id, change.new)
 
-    def _note(self, node_id: str, node: Node | None) -> None:
-        if node is not None and node.wants_seat:
+    def _track(self, node_id: str, node: Node | None) -> None:
+        if node is not None and node.should_be_manager:
             self._wanted[node_id] = None
         else:
             self._wanted.pop(node_id, None)
@@ -93,7 +93,7 @@ class RaftMembership:
         else:
             self._members.pop(node_id, None)
 
-    def is_still(self, configuration: Configuration) -> bool:
+    def is_reconciled(self, configuration: Configuration) -> bool:
         """Return True if the configuration is as desired, and nothing has changed since. This is
         called in every turn, so it must be fast."""
         return self._reconciled_configuration is configuration
@@ -104,19 +104,23 @@ class RaftMembership:
         """Yield the membership changes that are needed now, the most urgent first. Only one can be
         proposed at a time, and the replica may refuse one that would cost the quorum; the caller
         then tries the next. New voters come before removals."""
-        members = {holder(member).node_id: member for member in configuration.members}
+        members = {node_of_member(member).node_id: member for member in configuration.members}
         ready = tuple(caught_up)
         found = False
         for node_id in self._wanted:
             node = view.node(node_id)
             if node is not None and node_id not in members:
                 found = True
-                yield AddMember(context(node_id, node.addr))
+                yield AddMember(member_context(node_id, node.addr))
         for node_id, member in members.items():
             node = view.node(node_id)
-            if node is not None and node_id in self.replicas and node.addr != holder(member).addr:
+            if (
+                node is not None
+                and node_id in self.replicas
+                and node.addr != node_of_member(member).addr
+            ):
                 found = True
-                yield UpdateMember(member.id, context(node_id, node.addr))
+                yield UpdateMember(member.id, member_context(node_id, node.addr))
         for node_id, member in members.items():
             if not member.voter and node_id in self._wanted and not self._is_spare(view, member):
                 found = True
@@ -131,17 +135,19 @@ class RaftMembership:
 
     def _is_spare(self, view: Reader, member: Member) -> bool:
         """Return whether a member is a non-voting replica that does not have to be promoted."""
-        may_stay = view.swarm.format >= REPLICAS_FORMAT and holder(member).node_id in self.replicas
+        may_stay = (
+            view.swarm.format >= REPLICAS_FORMAT and node_of_member(member).node_id in self.replicas
+        )
         return may_stay and not member.voter
 
     def _status(self, view: Reader, member: Member, epoch: int) -> ManagerStatus:
         is_voter = not self._is_spare(view, member)
-        return ManagerStatus(member.id, holder(member).addr, epoch, is_voter)
+        return ManagerStatus(member.id, node_of_member(member).addr, epoch, is_voter)
 
-    def behind(self, view: Reader, configuration: Configuration) -> bool:
+    def needs_write(self, view: Reader, configuration: Configuration) -> bool:
         """Return True if the node objects, or the swarm's ``format`` and ``plugins``, do not
         reflect the configuration yet."""
-        members = {holder(member).node_id: member for member in configuration.members}
+        members = {node_of_member(member).node_id: member for member in configuration.members}
         for node_id, member in members.items():
             node = view.node(node_id)
             if node is not None and node.manager != self._status(view, member, configuration.epoch):
@@ -163,7 +169,7 @@ class RaftMembership:
 
     def write(self, tx: Transaction, configuration: Configuration) -> None:
         """Write the configuration into the node objects."""
-        members = {holder(member).node_id: member for member in configuration.members}
+        members = {node_of_member(member).node_id: member for member in configuration.members}
         self._demote_lost_managers(tx, configuration, members)
         if (common := self._format(tx, members)) > tx.swarm.format:
             tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
@@ -199,7 +205,7 @@ class RaftMembership:
                 spec = replace(node.spec, desired_role=Role.WORKER)
                 lost = replace(node, spec=spec, left_seat=False)
                 if node.state is not NodeState.DOWN:
-                    lost = replace(lost, state=NodeState.UNKNOWN, message=DISMISSED)
+                    lost = replace(lost, state=NodeState.UNKNOWN, message=LEFT_OUT_MESSAGE)
                 tx.update(lost, Reason("new-cluster"))
 
 
@@ -212,7 +218,7 @@ def check_demotion(view: Reader, body: object, replica: Replica) -> None:
     if not isinstance(body, UpdateNode) or body.spec.desired_role is Role.MANAGER:
         return
     node = view.node(body.node_id)
-    if node is None or node.manager is None or not node.wants_seat:
+    if node is None or node.manager is None or not node.should_be_manager:
         # a node that has left is removed from the group anyway, once that is safe for the quorum
         return
     member_id, configuration = node.manager.member_id, replica.configuration
@@ -228,7 +234,7 @@ def _concerns_membership(old: Node | None, new: Node | None) -> bool:
     return (
         old is None
         or new is None
-        or old.wants_seat is not new.wants_seat
+        or old.should_be_manager is not new.should_be_manager
         or old.role is not new.role
         or old.manager != new.manager
         or old.addr != new.addr
@@ -241,4 +247,4 @@ def _concerns_membership(old: Node | None, new: Node | None) -> bool:
 def manager_addresses(configuration: Configuration) -> tuple[ManagerAddress, ...]:
     """Return the addresses of the managers. The voters come first, since spares may be gone."""
     members = sorted(configuration.members, key=lambda member: not member.voter)
-    return tuple(holder(member) for member in members)
+    return tuple(node_of_member(member) for member in members)

@@ -86,9 +86,9 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     node: Node = tx.need("node", request.node_id)
     check_drain_order(request.spec, node.spec, tx.swarm.format if tx.has_swarm else 1)
     demotes = request.spec.desired_role is Role.WORKER
-    if node.wants_seat and demotes:
+    if node.should_be_manager and demotes:
         _check_demotion(tx)
-    if not node.wants_seat and not demotes:
+    if not node.should_be_manager and not demotes:
         _check_format(tx, node.description)
     written: Node = tx.update(
         replace(node, spec=request.spec, left_seat=node.left_seat and not demotes),
@@ -110,7 +110,7 @@ def _check_format(reader: Reader, description: NodeDescription | None) -> None:
 
 
 def _check_demotion(reader: Reader) -> None:
-    managers = (other for other in reader.nodes() if other.wants_seat)
+    managers = (other for other in reader.nodes() if other.should_be_manager)
     if len(list(islice(managers, 2))) == 1:  # fast, since managers are among the oldest nodes
         raise FailedPrecondition("attempting to demote the last manager of the swarm")
 
@@ -137,7 +137,7 @@ def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
     node = tx.node(request.node_id)
     if node is None:
         return
-    if node.role is Role.MANAGER and node.wants_seat:
+    if node.role is Role.MANAGER and node.should_be_manager:
         _check_demotion(tx)
         node = tx.update(replace(node, left_seat=True), Reason("leave", (node.hostname,)))
     if node.state is not NodeState.DOWN:

@@ -1,4 +1,4 @@
-"""Decides when the leader tells its followers that an entry is committed.
+"""Decides when the leader notifies its followers that an entry is committed.
 
 Every append carries the commit index. Without a next append, the leader sends a separate notice,
 which wakes each follower a second time for one entry. While a single caller writes back to back,
@@ -23,7 +23,7 @@ several callers."""
 
 
 class CommitNotices:
-    """Controls ``keeps_news`` of one replica."""
+    """Controls ``holds_commit_notices`` of one replica."""
 
     __slots__ = ("_prompt_until", "_replica", "due_at")
 
@@ -33,25 +33,25 @@ class CommitNotices:
         self.due_at: float = -inf
         """When a notice that is held must be sent."""
 
-    def requested(self, now: float, *, is_alone: bool) -> None:
+    def on_local_request(self, now: float, *, is_alone: bool) -> None:
         """Note a request of a local caller; ``is_alone`` if the leader has no other work."""
         self._hold(is_alone and self._prompt_until <= now < self.due_at, None)
 
-    def forwarded(self, now: float, follower: int | None, *, is_alone: bool) -> None:
+    def on_forwarded_request(self, now: float, follower: int | None, *, is_alone: bool) -> None:
         """Note a request that the Raft member ``follower`` has forwarded."""
         self._prompt_until = now + FORWARDED_S
         self._hold(is_alone and now < self.due_at, follower)
 
     def _hold(self, holds: bool, exempt: int | None) -> None:
-        self._replica.always_tell(exempt)
-        if holds != self._replica.keeps_news:
-            self._replica.keeps_news = holds
+        self._replica.always_notify(exempt)
+        if holds != self._replica.holds_commit_notices:
+            self._replica.holds_commit_notices = holds
 
-    def committed(self, now: float) -> None:
-        """Note that the leader has settled a turn."""
+    def on_commit(self, now: float) -> None:
+        """Note that a turn was committed."""
         self.due_at = now + HOLD_S
 
     def release_if_due(self, now: float) -> None:
         """Let the replica send a notice that no append has replaced in time."""
-        if now >= self.due_at and self._replica.has_news:
-            self._replica.keeps_news = False
+        if now >= self.due_at and self._replica.has_commit_notice:
+            self._replica.holds_commit_notices = False

@@ -23,7 +23,7 @@ from pyswarm.model import Node, Request, Role, replace
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import JoinNode, UpdateNode
 from pyswarm.node.config import NodeConfig
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.node.nodes import drop_replica, role_of
 from pyswarm.raft import RaftConfig, Replica
 from pyswarm.store import Reader, Transaction
@@ -42,9 +42,10 @@ def predecessors(
     if newcomer is None:
         return []
     managers = [
-        (member.id, holder(member).addr, node)
+        (member.id, node_of_member(member).addr, node)
         for member in replica.configuration.members
-        if (node := view.node(holder(member).node_id)) is not None and node.wants_seat
+        if (node := view.node(node_of_member(member).node_id)) is not None
+        and node.should_be_manager
     ]
     namesakes = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
     silence = {one.id: one.heard_ticks_ago for one in replica.status().followers}
@@ -71,7 +72,9 @@ def unreachable_managers(view: Reader, request: Request, replica: Replica) -> li
     if newcomer is None or is_replica(newcomer):  # a replica takes over such a manager's vote
         return []
     active = replica.active_members()
-    return [holder(one).node_id for one in replica.configuration.members if one.id not in active]
+    return [
+        node_of_member(one).node_id for one in replica.configuration.members if one.id not in active
+    ]
 
 
 def demote(tx: Transaction, node_id: str) -> None:
@@ -79,7 +82,7 @@ def demote(tx: Transaction, node_id: str) -> None:
     node = tx.node(node_id)
     if node is not None and is_replica(node):
         drop_replica(tx, node)
-    elif node is not None and node.wants_seat:
+    elif node is not None and node.should_be_manager:
         spec = replace(node.spec, desired_role=Role.WORKER)
         tx.update(replace(node, spec=spec), Reason("replaced", (node.hostname,)))
 
@@ -94,4 +97,4 @@ def _newcomer(view: Reader, request: Request) -> Node | None:
         return Node("", description=body.description, addr=body.addr) if is_manager else None
     node = view.node(body.node_id)
     is_promoted = body.spec.desired_role is Role.MANAGER
-    return node if node is not None and is_promoted and not node.wants_seat else None
+    return node if node is not None and is_promoted and not node.should_be_manager else None

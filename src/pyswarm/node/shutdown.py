@@ -21,7 +21,7 @@ from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Done
 from pyswarm.node.manager import Manager
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
 
 STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
@@ -118,7 +118,7 @@ def _member_nodes(manager: Manager) -> dict[int, Node]:
     return {
         member.id: node
         for member in replica.configuration.members
-        if member.id != replica.id and (node := manager.store.node(holder(member).node_id))
+        if member.id != replica.id and (node := manager.store.node(node_of_member(member).node_id))
     }
 
 
@@ -131,7 +131,7 @@ def _has_quorum(manager: Manager) -> bool:
     running = [
         id
         for id, node in _member_nodes(manager).items()
-        if not has_stopped(node) and (manager.leader is not None or manager.hears(id))
+        if not has_stopped(node) and (manager.leader is not None or manager.is_reachable(id))
     ]
     return manager.replica.configuration.has_quorum([manager.replica.id, *running])
 

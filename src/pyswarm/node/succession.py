@@ -7,7 +7,7 @@ from contextlib import suppress
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model import Node, NodeState, requests
 from pyswarm.node.config import NodeConfig
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.plugins import ADMISSION, missing_plugins, plugins_of
 from pyswarm.raft import Replica
@@ -69,7 +69,7 @@ class Succession:
         replica, found = self._replica, []
         active = replica.active_members()
         for member in replica.configuration.members:
-            node = self._store.node(holder(member).node_id)
+            node = self._store.node(node_of_member(member).node_id)
             is_eligible = member.voter and member.id != replica.id and member.id in active
             if is_eligible and node and not missing_plugins(self._store, plugins_of(node)):
                 found.append((member.id, node))

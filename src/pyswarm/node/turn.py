@@ -1,9 +1,10 @@
-"""Turns: the leader decides the requests of many callers as one log entry, then settles them.
+"""Turns: the leader decides the requests of many callers together, and commits them as one log
+entry.
 
-*Decide* runs each waiting request on the store, in its own savepoint, then the reconcilers until
-none of them writes any more. *Settle* follows when the entry is committed: the overlay is installed
-and every caller gets an answer. Readers see settled state only, so a turn that never commits leaves
-no trace.
+To *decide* a turn, the leader runs each waiting request on the store, in its own savepoint, and
+then the reconcilers until none of them writes any more. When the entry is committed, the leader
+*installs* the transaction and answers every caller. Readers see only committed state, so a turn
+that never commits leaves no trace.
 
 An entry holds only the net change of each object. So that watches see every acknowledged change, a
 turn ends before a second request writes the same object.
@@ -38,7 +39,7 @@ room for the write that exceeds their budget."""
 RECORDED_CHARACTERS_MAX = 4096
 """The record of a request keeps this much of an error message, which may quote the request."""
 
-APPLIED = "applied"
+APPLIED_KEY = "applied"
 """The key in an error's details that marks a request which was applied, but whose result is no
 longer available. Retrying such a request is useless."""
 
@@ -136,7 +137,7 @@ def _run(
     except Exception as bug:
         # A bug in one request: nothing of it is written, not even its record; the others continue.
         tx.rollback(savepoint)
-        return Answer(work, None, internal(bug))
+        return Answer(work, None, internal_error(bug))
     finally:
         tx.caller = None
     if work.request_id:
@@ -173,7 +174,7 @@ def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) 
     error = Unavailable(
         f"the request was applied, but {kind} {id} has changed since, and its result is gone",
         hint="read the current state, and do not repeat the change",
-        details={APPLIED: True},
+        details={APPLIED_KEY: True},
         outcome="unknown",
     )
     return Answer(work, None, error)
@@ -184,7 +185,7 @@ def kind_of(value: Any) -> str:
     return type(value).__name__.lower()
 
 
-def internal(problem: Exception) -> SwarmError:
+def internal_error(problem: Exception) -> SwarmError:
     """Return the error that a caller gets for a bug of pyswarm: nothing of the request was
     applied."""
     if isinstance(problem, Internal):

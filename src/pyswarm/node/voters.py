@@ -38,7 +38,9 @@ HAND_OVER_VOTE_S = 4.0
 def may_vote(node: Node) -> bool:
     """Return whether a node is a running replica that may be given a vote."""
     policy = policy_in(node.description)
-    return policy is not None and policy.is_listed and node.wants_seat and not has_stopped(node)
+    return (
+        policy is not None and policy.is_listed and node.should_be_manager and not has_stopped(node)
+    )
 
 
 def wanted_voters(nodes: Iterable[Node]) -> int | None:

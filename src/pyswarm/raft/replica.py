@@ -185,25 +185,30 @@ class Replica:
         self._s.may_campaign = value
 
     @property
-    def keeps_news(self) -> bool:
-        """Whether a leader holds back messages that only announce a commit (see ``has_news``). The
-        driver sets it when another append, which also carries the commit index, follows
-        immediately."""
-        return self._s.keeps_news
+    def holds_commit_notices(self) -> bool:
+        """Whether a leader holds back messages that only announce a commit (see
+        ``has_commit_notice``). The driver sets it when another append, which also carries the
+        commit index, follows immediately."""
+        return self._s.holds_commit_notices
 
-    @keeps_news.setter
-    def keeps_news(self, value: bool) -> None:
-        self._s.keeps_news, self.is_idle = value, False
+    @holds_commit_notices.setter
+    def holds_commit_notices(self, value: bool) -> None:
+        self._s.holds_commit_notices, self.is_idle = value, False
 
-    def always_tell(self, id: MemberID | None) -> None:
-        """Exempt one member from ``keeps_news``, in place of the one that was exempt before."""
-        if id != self._s.always_told:
-            self._s.always_told, self.is_idle = id, False
+    def always_notify(self, id: MemberID | None) -> None:
+        """Exempt one member from ``holds_commit_notices``, in place of the one that was exempt
+        before."""
+        if id != self._s.always_notified:
+            self._s.always_notified, self.is_idle = id, False
 
     @property
-    def has_news(self) -> bool:
+    def has_commit_notice(self) -> bool:
         """Whether messages about a commit were held back in the last call of ``ready``."""
-        return self._s.has_news and self._s.role is LEADER
+        return self._s.has_commit_notice and self._s.role is LEADER
+
+    # The names in earlier releases.
+    keeps_news = holds_commit_notices
+    has_news = has_commit_notice
 
     @property
     def transferee(self) -> MemberID | None:

@@ -29,7 +29,7 @@ def pump(s: State) -> None:
     """Send each follower the entries or snapshot chunks that it lacks, as far as its window
     allows."""
     last, commit = s.log.last_index, s.log.commit_index
-    s.has_news = False
+    s.has_commit_notice = False
     batched, now = s.batched, s.now
     for p in s.progress.values():
         if p.state is REPLICATE:
@@ -43,8 +43,8 @@ def pump(s: State) -> None:
             if p.commit_sent >= commit or p.commit_sent >= p.match:
                 continue
             known = p.match if p.match < commit else commit
-            if s.keeps_news and p.id != s.always_told:
-                s.has_news = True
+            if s.holds_commit_notices and p.id != s.always_notified:
+                s.has_commit_notice = True
             else:
                 p.commit_sent = known
                 s.send(Heartbeat(p.id, s.id, s.term, s.epoch, known))
@@ -104,7 +104,7 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
             push_transfer(s)
     if log.commit_index > log.applied_index or p.next <= log.last_index or s.messages:
         return False
-    is_held = s.has_news and p.id != s.always_told
+    is_held = s.has_commit_notice and p.id != s.always_notified
     return p.state is REPLICATE and (is_held or p.commit_sent >= log.commit_index)
 
 

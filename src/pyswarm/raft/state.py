@@ -151,9 +151,9 @@ class State:
         self.proved_reads: list[tuple[Any, int]] = []
         self.aborted_reads: list[Any] = []
 
-        self.keeps_news = self.has_news = False
-        """See ``Replica.keeps_news``."""
-        self.always_told: MemberID | None = None
+        self.holds_commit_notices = self.has_commit_notice = False
+        """See ``Replica.holds_commit_notices``."""
+        self.always_notified: MemberID | None = None
         self.messages: list[Message] = []
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None

@@ -137,7 +137,7 @@ class RaftNode(Generic[R_co]):
         """Repairs of the disk's files when this member started."""
         self._unwritten = beginning.unwritten
         self._addresses = MemberAddresses(founders or {})
-        replica.keeps_news = True
+        replica.holds_commit_notices = True
         self._peers = Peers(replica, transport, self._addresses, storage)
         self._wakeup = Wakeup()
         self._problem: Exception | None = None  # `drive` raises it
@@ -360,7 +360,7 @@ class RaftNode(Generic[R_co]):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tick)
             self._is_driven = self._wakeup.is_pending = True
-            idle_hook = IdleHook(lambda: self.replica.has_news, self._wakeup.wake)
+            idle_hook = IdleHook(lambda: self.replica.has_commit_notice, self._wakeup.wake)
             trio.lowlevel.add_instrument(idle_hook)
             try:
                 await self._heed()
@@ -384,10 +384,11 @@ class RaftNode(Generic[R_co]):
                     self._break(problem)
                 continue
             await self._wakeup.wait()
-            if self.replica.has_news and not self._wakeup.is_pending:  # the loop would sleep
-                self.replica.keeps_news = False
+            # The loop would sleep.
+            if self.replica.has_commit_notice and not self._wakeup.is_pending:
+                self.replica.holds_commit_notices = False
                 self._pump()
-                self.replica.keeps_news = True
+                self.replica.holds_commit_notices = True
 
     async def _tick(self) -> None:
         self._clock.start()

@@ -33,19 +33,19 @@ class KeyWrapper:
         self._observe = observe
         self._wanted: WrapKeys | None = None
         self._changed = trio.Event()
-        self._settled = trio.Event()
-        self._settled.set()
+        self._wrapped = trio.Event()
+        self._wrapped.set()
 
-    def want(self, effect: WrapKeys) -> None:
+    def request_wrap(self, effect: WrapKeys) -> None:
         """Wrap the keys with the key of ``effect`` from now on; never waits."""
         self._wanted = effect
         self._changed.set()
-        if self._settled.is_set():
-            self._settled = trio.Event()
+        if self._wrapped.is_set():
+            self._wrapped = trio.Event()
 
-    async def settled(self) -> None:
+    async def wait_wrapped(self) -> None:
         """Wait until the latest key is on disk."""
-        await self._settled.wait()
+        await self._wrapped.wait()
 
     @asynccontextmanager
     async def running(self, is_clean: Callable[[], bool]) -> AsyncIterator[None]:
@@ -85,7 +85,7 @@ class KeyWrapper:
         if self._wanted is not effect:
             return await self._wrap()
         self._wanted = None
-        self._settled.set()
+        self._wrapped.set()
         self._answer(needs_snapshot)
         return True
 

@@ -76,7 +76,7 @@ class Driver:
         self._timer = trio.CancelScope()
         """Ends the driver's sleep at ``_timer_at``: at the next deadline, or before it."""
         self._timer_at = inf
-        self._is_acting = False
+        self._is_stepping = False
         self._is_postponed = False
         self._step_error: BaseException | None = None
         """The machine's exception from a step in :meth:`act`."""
@@ -95,7 +95,7 @@ class Driver:
         """Put an input into the inbox. Any thread may call this; it never waits."""
         self._inbox.append(input)
         if self._thread == threading.get_ident():
-            if not self._is_acting:
+            if not self._is_stepping:
                 self._wakeup.notify()
         elif self._token is not None:
             try:
@@ -110,17 +110,21 @@ class Driver:
 
         An exception of the machine is raised by :meth:`run`, not here.
         """
-        if self._is_acting or not self._wakeup.has_sleeper or self._thread != threading.get_ident():
+        if (
+            self._is_stepping
+            or not self._wakeup.has_sleeper
+            or self._thread != threading.get_ident()
+        ):
             self.post(input)
             return
         self._inbox.append(input)
-        self._is_acting = True
+        self._is_stepping = True
         try:
             self._run_batch()
         except BaseException as problem:
             self._step_error = problem
         finally:
-            self._is_acting = False
+            self._is_stepping = False
         if self._inbox or self._effects or self._step_error is not None:
             self._wakeup.notify()
         elif self._next_deadline is not None and self._next_deadline != self._timer_at:
@@ -236,18 +240,18 @@ class VirtualDriver(Driver):
 
     def post(self, input: Any) -> None:
         self._inbox.append(input)
-        if self._thread is not None and not self._is_acting:
+        if self._thread is not None and not self._is_stepping:
             self._set_timer(self._virtual.now)
 
     def act(self, input: Any) -> None:
         self._inbox.append(input)
-        if self._thread is not None and not self._is_acting:
+        if self._thread is not None and not self._is_stepping:
             self._run_pending()
 
     def _run_pending(self) -> None:
         """Handle all inputs and a deadline that is due, then set the timer for the next one."""
         clock, inbox = self._virtual, self._inbox
-        self._is_acting = True
+        self._is_stepping = True
         try:
             while inbox and not self._stopped:
                 self._step_in_virtual_time(self._gather(inbox))
@@ -260,7 +264,7 @@ class VirtualDriver(Driver):
             clock.fail(error)
             return
         finally:
-            self._is_acting = False
+            self._is_stepping = False
         if inbox:
             self._set_timer(clock.now)
         elif at is not None:

@@ -102,7 +102,7 @@ class Broker:
         # own.
         self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
         for kind in (*self.questions, self.answers):
-            node.taps[kind] = self._on_message
+            node.message_handlers[kind] = self._on_message
 
     def _on_message(self, identity: Any, addr: str, message: Any) -> None:
         """Receive a message from another node's broker, on any thread."""

@@ -74,10 +74,10 @@ from pyswarm.node import (
     WrapKeys,
 )
 from pyswarm.node.calls import HandOver
-from pyswarm.node.inputs import gathered
-from pyswarm.node.manager import MANAGERS
+from pyswarm.node.inputs import take_next_input
+from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
-from pyswarm.node.turn import APPLIED
+from pyswarm.node.turn import APPLIED_KEY
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
@@ -85,7 +85,7 @@ from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.request_ids import current_call, forgotten_error
-from pyswarm.runtime.secret_drivers import Drivers
+from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
@@ -107,7 +107,7 @@ INLINE_CALLS_MAX_S = 0.005
 """The longest time for which calls are answered inline before other tasks of the loop get to
 run."""
 
-GONE, CRASHED = ("left", "removed"), "crashed"
+GONE_REASONS, CRASHED = ("left", "removed"), "crashed"
 """Reasons of :class:`Halted`: the node left the swarm for good, or stopped as if it was killed."""
 
 STOP_SLACK_S = 5.0
@@ -167,19 +167,19 @@ class RunningNode:
             disk, lambda needs: self.driver.post(KeysWrapped(needs)), self._perform
         )
         self._run_scope = trio.CancelScope(shield=True)
-        self.taps: dict[type, Callable[[Any, str, Any], None]] = {}
+        self.message_handlers: dict[type, Callable[[Any, str, Any], None]] = {}
         """Handlers of messages (logs) that the machine does not see, by class."""
-        self.completing: dict[type, Callable[[str, Any], None]] = {}
+        self.message_completers: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
-        self.drivers: Drivers = Drivers(lambda: self.machine.store, self._send_now)
+        self.drivers: SecretDrivers = SecretDrivers(lambda: self.machine.store, self._send_now)
         self.driver: Driver = driver_class()(
             machine,
             clock,
             wake=self._wake,
             perform=self._perform,
             on_lag=self._note_lag,
-            gather=gathered,
+            gather=take_next_input,
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
@@ -279,7 +279,7 @@ class RunningNode:
 
     async def _current_store(self, timeout_s: float) -> Store:
         manager = self.machine.manager
-        if manager is not None and manager.knows_all and self.halted is None:
+        if manager is not None and manager.is_sole_voting_leader and self.halted is None:
             return manager.store
         started = self.clock.monotonic()
         await self._call_with_retries(Barrier(), timeout_s)
@@ -410,7 +410,7 @@ class RunningNode:
         return Wake(self.clock.realtime())
 
     def _receive(self, identity: Any, addr: str, message: Any) -> None:
-        tap = self.taps.get(type(message))
+        tap = self.message_handlers.get(type(message))
         if tap is not None:
             tap(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
@@ -438,8 +438,8 @@ class RunningNode:
                     listener()
             case Perform():
                 self.bridge.perform(effect)
-            case TrafficChanged(news):
-                self.mesh.learn(news)
+            case TrafficChanged(update):
+                self.mesh.learn(update)
             case NetworksChanged():
                 self.overlay.learn(effect)
                 if effect.full:
@@ -448,17 +448,17 @@ class RunningNode:
                 self._disk.save_task(effect.task_id, effect.task, effect.status)
             case SaveBlob(name, data):
                 self._disk.save(name, data)
-            case SaveSnapshot(snapshot, seat, keep_old):
-                self._save_snapshot(snapshot, seat, keep_old)
+            case SaveSnapshot(snapshot, member_id, keep_old):
+                self._save_snapshot(snapshot, member_id, keep_old)
             case WrapKeys():
-                self.keys.want(effect)
+                self.keys.request_wrap(effect)
             case DropLog():
                 self._disk.drop_log()
             case Observed(event, fields, level):
                 log_event(self.machine.config.description.hostname, event, level, fields)
                 self.observer.event(event, fields)
             case Halted():
-                self._end(effect)
+                self._on_halted(effect)
             case AgentStopped():
                 pass
             case _:
@@ -478,7 +478,7 @@ class RunningNode:
                     for one in message.dependencies
                 ),
             )
-        complete = self.completing.get(type(message))
+        complete = self.message_completers.get(type(message))
         if complete is not None:
             complete(addr, message)
         elif not self.endpoint.send(addr, message, node_id):
@@ -496,27 +496,27 @@ class RunningNode:
             self._sealer = (keys, Sealer(keys, self.entropy))
         return self._sealer[1]
 
-    def _persist(self, ready: Any, seat: int) -> None:
+    def _persist(self, ready: Any, member_id: int) -> None:
         started = self.clock.monotonic()
 
         def done(error: BaseException | None) -> None:
             self.observer.observe("log.persist_s", self.clock.monotonic() - started)
-            answer = Persisted(ready.number, seat)
+            answer = Persisted(ready.number, member_id)
             if error is not None:
                 is_final = not isinstance(error, DiskFull)
-                answer = Persisted(ready.number, seat, str(error), is_final)
+                answer = Persisted(ready.number, member_id, str(error), is_final)
             self.driver.act(answer)
 
         self._disk.persist(ready, done)
 
-    def _save_snapshot(self, snapshot: Snapshot, seat: int, keep_old: int) -> None:
+    def _save_snapshot(self, snapshot: Snapshot, member_id: int, keep_old: int) -> None:
         manager, started = self.machine.manager, self.clock.monotonic()
 
         def done(error: BaseException | None) -> None:
             if manager is not None:
                 manager.times.snapshots.add(self.clock.monotonic() - started)
             text = None if error is None else str(error)
-            self.driver.post(SnapshotSaved(snapshot.index, seat, text))
+            self.driver.post(SnapshotSaved(snapshot.index, member_id, text))
 
         self._disk.save_snapshot(snapshot, keep_old, done)
 
@@ -529,7 +529,7 @@ class RunningNode:
     def _observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
         self._perform(Observed(event, fields, level))
 
-    def _end(self, halted: Halted) -> None:
+    def _on_halted(self, halted: Halted) -> None:
         self.halted = halted
         self.driver.stop()
         self._halted.set()
@@ -557,7 +557,7 @@ class RunningNode:
 
     def crash(self) -> None:
         """Stop at once, as if the process had died: for tests of failure."""
-        self._end(Halted(CRASHED))
+        self._on_halted(Halted(CRASHED))
 
     async def run(self, executor: Any, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Drive the machine until it halts. This method is shielded from cancellation, so that a
@@ -588,21 +588,21 @@ class RunningNode:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
-                    await self._hand_tasks_to_executor(executor, is_lasting=self._disk.is_lasting)
+                    await self._hand_over_tasks(executor, is_lasting=self._disk.is_lasting)
                     bridge.adopt()
                     for note in self._disk.notes:
                         self._perform(Observed("disk.repaired", {"what": note}, "warning"))
                     self.began.set()
                     task_status.started()
                     await self.driver.run()
-                    if self.halted is not None and self.halted.reason in GONE:
-                        await self._hand_tasks_to_executor(executor, is_lasting=False)
+                    if self.halted is not None and self.halted.reason in GONE_REASONS:
+                        await self._hand_over_tasks(executor, is_lasting=False)
         finally:
             self.endpoint.close()
             if self.halted is None:
-                self._end(Halted("cancelled"))
+                self._on_halted(Halted("cancelled"))
 
-    async def _hand_tasks_to_executor(self, executor: Any, *, is_lasting: bool) -> None:
+    async def _hand_over_tasks(self, executor: Any, *, is_lasting: bool) -> None:
         """Inform an executor whose tasks survive their node which of them belong to this node."""
         if isinstance(executor, OutlivesNodes):
             tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
@@ -634,9 +634,9 @@ class RunningNode:
 def _is_permanent(error: Unavailable) -> bool:
     """Return whether retries are useless: too few managers answer to elect a leader, or the request
     was applied."""
-    if APPLIED in error.details:
+    if APPLIED_KEY in error.details:
         return True
-    managers = error.details.get(MANAGERS)
+    managers = error.details.get(MANAGER_COUNT_KEY)
     reachable = error.details.get("reachable")
     if not isinstance(managers, int) or not isinstance(reachable, int):
         return False

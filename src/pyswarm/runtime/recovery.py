@@ -19,7 +19,7 @@ from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.node import RecoveredLog
 from pyswarm.node.machine import NOT_A_MANAGER
-from pyswarm.node.membership import context
+from pyswarm.node.membership import member_context
 from pyswarm.raft import Ready, force_new_cluster, new_epoch
 from pyswarm.runtime.backup import NOTE
 from pyswarm.runtime.node_disk import Disk, RecoveredState
@@ -75,7 +75,7 @@ async def make_new_cluster(disk: Disk, remembered: RecoveredState, addr: str) ->
         log.snapshot,
         log.entries,
         epoch=new_epoch(log.hard_state.epoch, loop_entropy),
-        context=context(record.identity.node_id, addr),
+        context=member_context(record.identity.node_id, addr),
     )
     written = Waiter()
     disk.persist(

@@ -88,7 +88,7 @@ event loop, and a plain function in a thread."""
 Send = Callable[[str, Any], None]
 
 
-class Drivers:
+class SecretDrivers:
     """The drivers of one node, and the messages that wait for them."""
 
     def __init__(self, store: Callable[[], Reader], send: Send) -> None:

@@ -144,7 +144,10 @@ if TYPE_CHECKING:
     )
     from pyswarm.runtime.network import Network as Network, Transport as Transport
     from pyswarm.runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
-    from pyswarm.runtime.secret_drivers import DriverFunction as DriverFunction, Drivers as Drivers
+    from pyswarm.runtime.secret_drivers import (
+        DriverFunction as DriverFunction,
+        SecretDrivers as SecretDrivers,
+    )
     from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
     from pyswarm.runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
     from pyswarm.runtime.tls.external import probe as probe

@@ -31,7 +31,7 @@ from pyswarm.machine import Effect
 from pyswarm.model import Role
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import Observed, Published, SendTo
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.node.messages import RaftPacket
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.capacity import CapacityWorkload
@@ -389,9 +389,11 @@ class Simulation:
                     found.append(f"{host.name} is not a member")
             elif host.node_id not in sessions:
                 found.append(f"{host.name} has no session")
-        seats = {holder(one).node_id: one.voter for one in manager.replica.configuration.members}
+        seats = {
+            node_of_member(one).node_id: one.voter for one in manager.replica.configuration.members
+        }
         for node in store.nodes():
-            wanted = node.wants_seat
+            wanted = node.should_be_manager
             is_spare = node.manager is not None and not node.manager.is_voter
             votes = wanted and not is_spare
             if seats.get(node.id, False) is not votes or (node.role is Role.MANAGER) is not wanted:

@@ -495,8 +495,8 @@ class World:
                 host.disk.save_task(task_id, task, status)
             case SaveBlob(name, data):
                 host.disk.save(name, data)
-            case SaveSnapshot(snapshot, seat):
-                self._save_snapshot(host, snapshot.index, seat)
+            case SaveSnapshot(snapshot, member_id):
+                self._save_snapshot(host, snapshot.index, member_id)
             case DropLog():
                 host.disk.drop_log()
             case Halted():
@@ -536,7 +536,7 @@ class World:
         for delay in self.network.arrivals(sender.name, to.name, self.now):
             heapq.heappush(self._queue, (self.now + delay, next(self._tie), arrive))
 
-    def _persist(self, host: SimulatedHost, ready: Any, seat: int) -> None:
+    def _persist(self, host: SimulatedHost, ready: Any, member_id: int) -> None:
         done_at = host.disk.write(self.now, ready)
         life = host.life
 
@@ -546,17 +546,17 @@ class World:
             outcome = host.disk.done(ready)
             if outcome is not Outcome.DROPPED:
                 error = None if outcome is Outcome.SAFE else outcome.value
-                self._step(host, Persisted(ready.number, seat, error))
+                self._step(host, Persisted(ready.number, member_id, error))
 
         self.at(done_at - self.now, written)
 
-    def _save_snapshot(self, host: SimulatedHost, index: int, seat: int) -> None:
+    def _save_snapshot(self, host: SimulatedHost, index: int, member_id: int) -> None:
         life = host.life
 
         def saved() -> None:
             if host.life == life:
                 error = Outcome.FULL.value if host.disk.is_full else None
-                self._step(host, SnapshotSaved(index, seat, error))
+                self._step(host, SnapshotSaved(index, member_id, error))
 
         self.at(SNAPSHOT_SAVE_S, saved)
 

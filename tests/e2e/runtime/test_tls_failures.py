@@ -165,8 +165,8 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
 
             _, csr = joining.new_request()  # the worker's, as the thief heard it
             heard: list[CertificateResponse] = []
-            thief._member.node.taps[CertificateResponse] = lambda who, addr, response: heard.append(
-                response
+            thief._member.node.message_handlers[CertificateResponse] = lambda who, addr, response: (
+                heard.append(response)
             )
             door(thief).send(founder.addr, CertificateRequest(7, csr), founder.node_id)
             await until(lambda: bool(heard))

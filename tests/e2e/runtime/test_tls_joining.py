@@ -210,11 +210,11 @@ async def test_failed_renewal_is_logged_and_retried(
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with joined(founder.addr, token, observer=Listening()) as worker:
-            current = founder._member.node.taps.pop(CertificateRequest)
+            current = founder._member.node.message_handlers.pop(CertificateRequest)
             await until(lambda: len(said) >= 2)
             assert "does not answer" in said[-1]["error"]
             before = serial(worker)
-            founder._member.node.taps[CertificateRequest] = current
+            founder._member.node.message_handlers[CertificateRequest] = current
             await until(lambda: serial(worker) != before)
 
 

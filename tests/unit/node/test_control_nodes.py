@@ -82,7 +82,7 @@ def test_leaving_marks_the_node_down_and_gives_up_its_membership() -> None:
     desk.ask(LeaveNode(one.id))
     left = desk.store.node("m")
     assert left is not None
-    assert (left.left_seat, left.wants_seat, left.state) == (True, False, NodeState.DOWN)
+    assert (left.left_seat, left.should_be_manager, left.state) == (True, False, NodeState.DOWN)
     text = "attempting to demote the last manager of the swarm"
     refused(desk, LeaveNode(two.id, True), FailedPrecondition, text)
     desk.ask(LeaveNode("gone"))

@@ -9,7 +9,7 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode, UpdateSwarm
 from pyswarm.node import KeysWrapped, Persisted, SnapshotSaved
-from pyswarm.node.membership import context
+from pyswarm.node.membership import member_context
 from pyswarm.node.snapshots import SAVE_RETRY_S
 from pyswarm.raft import HardState, Ready, force_new_cluster
 from pyswarm.raft.pipeline import RETRY_SECONDS
@@ -285,7 +285,7 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
         log.snapshot,
         log.entries,
         epoch=7,
-        context=context(record.identity.node_id, "m3"),
+        context=member_context(record.identity.node_id, "m3"),
     )
     ready = Ready(0, forced.hard_state, forced.entries)
     m3.disk.write(bench.now, ready)
@@ -321,7 +321,7 @@ def test_restarted_manager_assumes_peers_are_reachable_at_first() -> None:
     bench.crash("m3")
     bench.cut_off("m1", "m2")
     bench.start("m3")
-    error = bench["m3"].node.manager.no_leader()
+    error = bench["m3"].node.manager.no_leader_error()
     assert error.details == {"reachable": 3, "managers": 3, "outcome": "not_applied"}
     bench.wait(3.0)
-    assert bench["m3"].node.manager.no_leader().details["reachable"] == 1
+    assert bench["m3"].node.manager.no_leader_error().details["reachable"] == 1

@@ -40,7 +40,7 @@ def test_many_nodes_are_marked_unknown_over_several_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """One entry for each part; what waits behind them comes with the last."""
-    monkeypatch.setattr(leadership, "UNSETTLED_PER_TURN", 2)
+    monkeypatch.setattr(leadership, "UNKNOWN_NODES_PER_TURN", 2)
     bench = Bench.formed(3, 2)
     bench.crash("m1")
     seen = {one.name: len(one.commits) for one in bench.managers()}

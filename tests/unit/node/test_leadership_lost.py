@@ -95,7 +95,7 @@ def test_leadership_lost_at_a_tick_opens_no_turn(bench: Bench) -> None:
     leader = bench["m1"]
     leadership, replica = leader.leadership, leader.node.manager.replica
     told: list[Any] = []
-    leadership.do(WEB, lambda written, error: told.append(error))
+    leadership.submit_internal(WEB, lambda written, error: told.append(error))
     replica.step_down()
     bench.step("m1", Wake(bench.wall(leader)))
     assert not [event for event in leader.events if event.event == "turn.failed"]
@@ -113,10 +113,10 @@ def test_suspended_follower_does_not_consider_its_peers_unreachable(bench: Bench
     follower = bench["m2"]
     bench.now += 10.0
     bench.step("m2", Wake(bench.wall(follower)))
-    assert follower.node.manager.no_leader().details["reachable"] == 3
+    assert follower.node.manager.no_leader_error().details["reachable"] == 3
     bench.cut_off("m2")
     bench.wait(3.0)
-    assert follower.node.manager.no_leader().details["reachable"] == 1
+    assert follower.node.manager.no_leader_error().details["reachable"] == 1
 
 
 @pytest.mark.parametrize("synced", [False, True], ids=["proposed", "persisted locally"])

@@ -51,16 +51,16 @@ def test_append_can_carry_the_commit_notification() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
     leader = cluster[1]
-    leader.keeps_news = True
+    leader.holds_commit_notices = True
     for command in (b"a", b"b"):
         leader.propose(command)
         cluster.stabilize()
-        assert leader.has_news
+        assert leader.has_commit_notice
     assert [cluster.nodes[id].commands for id in (1, 2, 3)] == [[b"a", b"b"], [b"a"], [b"a"]]
-    leader.keeps_news = False
+    leader.holds_commit_notices = False
     cluster.stabilize()
     assert [cluster.nodes[id].commands for id in (1, 2, 3)] == [[b"a", b"b"]] * 3
-    assert not leader.has_news
+    assert not leader.has_commit_notice
 
 
 def test_only_the_leader_takes_proposals() -> None:

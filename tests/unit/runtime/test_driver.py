@@ -13,7 +13,7 @@ from pyswarm.model import Request
 from pyswarm.model.requests import RemoveService
 from pyswarm.node import Call
 from pyswarm.node.calls import Barrier, HandOver
-from pyswarm.node.inputs import CALLS_TOGETHER, CallBatch, gathered
+from pyswarm.node.inputs import CALL_BATCH_MAX, CallBatch, take_next_input
 from pyswarm.runtime.driver import BATCH_MAX_S, INPUTS_PER_BATCH, Driver
 
 WAKE = "wake"
@@ -186,13 +186,13 @@ def request() -> Call:
         ([request(), request()], [2]),
         ([request(), "x", request(), request(), call(Barrier())], [0, 0, 3]),
         ([request(), call(HandOver()), request()], [0, 0, 0]),
-        ([request()] * (CALLS_TOGETHER + 1), [CALLS_TOGETHER, 0]),
+        ([request()] * (CALL_BATCH_MAX + 1), [CALL_BATCH_MAX, 0]),
     ],
 )
 def test_queued_requests_are_batched_into_one_input(waiting: list[Any], sizes: list[int]) -> None:
     inbox, found = deque(waiting), []
     while inbox:
-        found.append(gathered(inbox))
+        found.append(take_next_input(inbox))
     assert [len(one.calls) if isinstance(one, CallBatch) else 0 for one in found] == sizes
     unpacked = [
         part for one in found for part in (one.calls if isinstance(one, CallBatch) else [one])

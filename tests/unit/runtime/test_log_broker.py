@@ -28,7 +28,7 @@ class Node:
     """What a desk needs of its node: an executor whose one task wrote a line and goes on."""
 
     def __init__(self) -> None:
-        self.taps: dict[type, Any] = {}
+        self.message_handlers: dict[type, Any] = {}
         self.machine = SimpleNamespace(identity=SimpleNamespace(swarm_id="s"), node_id="w")
         self.bridge = SimpleNamespace(executor=self)
         self.error: SwarmError | None = None
@@ -50,7 +50,7 @@ class Node:
         return True
 
     def hear(self, message: Any) -> None:
-        self.taps[type(message)](READER, READER_ADDR, message)
+        self.message_handlers[type(message)](READER, READER_ADDR, message)
 
 
 @pytest.mark.parametrize("answered", [1, 2])

@@ -9,14 +9,14 @@ import pytest
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.model.session import Driven
 from pyswarm.model.specs import Driver
-from pyswarm.runtime.secret_drivers import Drivers
+from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.store import Store
 
 SOURCE = FileSource("secret", "id", "key", "/run/secrets/key", Driven(Driver("vault"), {}, ""))
 
 
-def vault(answer: Any) -> Drivers:
-    drivers = Drivers(Store, lambda addr, message: None)
+def vault(answer: Any) -> SecretDrivers:
+    drivers = SecretDrivers(Store, lambda addr, message: None)
 
     async def bring(request: object) -> Any:
         return answer

@@ -10,7 +10,7 @@ import pytest
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeSpec, Role
-from pyswarm.node.membership import context
+from pyswarm.node.membership import member_context
 from pyswarm.raft import Configuration, Member
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.store import Store
@@ -37,7 +37,7 @@ def asked(*members: Member, left: str = "") -> set[tuple[str, Role]]:
 
 
 def seat(number: int, id: str, *, voter: bool = True) -> Member:
-    return Member(number, voter, context(id, f"{id}:1"))
+    return Member(number, voter, member_context(id, f"{id}:1"))
 
 
 PROMOTED = ("d", Role.MANAGER)

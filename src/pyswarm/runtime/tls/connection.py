@@ -37,7 +37,7 @@ ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and 
 RETIRE_S = 1.0  # how long a replaced connection still receives
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
 _URGENT, _COMMON = wire.Lane.LOG, wire.Lane.COMMON
-Broken: tuple[type[Exception], type[Exception], type[Exception]] = (
+CONNECTION_ERRORS: tuple[type[Exception], type[Exception], type[Exception]] = (
     trio.BrokenResourceError,
     trio.ClosedResourceError,
     OSError,
@@ -62,10 +62,10 @@ class Connection:
         self.queue: SendQueue = SendQueue()
         self.addr = ""  # the sender's address for messages that arrive here
         self.retired: bool = False
-        self.began: float = trio.current_time()
-        self.last_heard: float = self.began
-        self.last_sent_at: float = self.began
-        self.last_message: float = self.began
+        self.opened_at: float = trio.current_time()
+        self.last_received_at: float = self.opened_at
+        self.last_sent_at: float = self.opened_at
+        self.last_message_at: float = self.opened_at
         self._has_work = trio.Event()
         self._bursts = BurstHint()
         self._is_writing = False
@@ -81,8 +81,8 @@ class Connection:
 
     # -- handshake
 
-    async def begin(self, hello: Hello, *, now: float) -> None:
-        """Run the handshake. Raises ``Refused`` and :data:`Broken`."""
+    async def handshake(self, hello: Hello, *, now: float) -> None:
+        """Run the handshake. Raises ``Refused`` and :data:`CONNECTION_ERRORS`."""
         with trio.move_on_after(HANDSHAKE_S):
             await self.channel.handshake()
             self._read_certificate(now)
@@ -116,7 +116,7 @@ class Connection:
         data = await self.channel.receive()
         if not data:
             raise trio.BrokenResourceError("the peer closed the connection")
-        self.last_heard = trio.current_time()
+        self.last_received_at = trio.current_time()
         return data
 
     # -- sending
@@ -140,9 +140,9 @@ class Connection:
             if not self.channel.send(whole_fragment(lane, data)):
                 self.wake()
             return True
-        taken = self.queue.put(lane, data)
+        is_queued = self.queue.put(lane, data)
         self.wake()
-        return taken
+        return is_queued
 
     def wake(self) -> None:
         """Wake the writer for messages in the queue."""
@@ -172,36 +172,36 @@ class Connection:
     # -- lifecycle
 
     async def run(
-        self, take: Callable[[Connection, bytes], None], wall: Callable[[], float]
+        self, on_message: Callable[[Connection, bytes], None], wall: Callable[[], float]
     ) -> None:
         """Run until either side ends the connection. Raises no errors.
 
-        ``take`` receives every message; it raises ``Refused`` or ``InvalidArgument`` to end the
-        connection.
+        ``on_message`` receives every message; it raises ``Refused`` or ``InvalidArgument`` to end
+        the connection.
         """
         with self._scope:
             async with trio.open_nursery() as nursery:
                 for task in (self._read, self._write):
-                    nursery.start_soon(self._until_broken, task, take)
-                await self._keep(wall)
+                    nursery.start_soon(self._until_broken, task, on_message)
+                await self._keep_alive(wall)
                 nursery.cancel_scope.cancel()
 
-    async def _until_broken(self, task: Any, take: Any) -> None:
+    async def _until_broken(self, task: Any, on_message: Any) -> None:
         try:
-            await task(take)
-        except (*Broken, Refused, InvalidArgument):
+            await task(on_message)
+        except (*CONNECTION_ERRORS, Refused, InvalidArgument):
             pass
         self._scope.cancel()
 
-    async def _read(self, take: Callable[[Connection, bytes], None]) -> None:
+    async def _read(self, on_message: Callable[[Connection, bytes], None]) -> None:
         early, self._early_messages = self._early_messages, []
         for message in early:
-            take(self, message)
+            on_message(self, message)
 
         def feed(data: bytes) -> None:
-            self.last_heard = trio.current_time()
+            self.last_received_at = trio.current_time()
             for message in self._reader.feed(data):
-                take(self, message)
+                on_message(self, message)
 
         await self.channel.pass_on(feed)
 
@@ -215,14 +215,14 @@ class Connection:
                 await trio.sleep(RETIRE_S)
                 return
 
-    async def _keep(self, wall: Callable[[], float]) -> None:
+    async def _keep_alive(self, wall: Callable[[], float]) -> None:
         """Send pings, and end a connection whose peer is silent."""
         while True:
             await trio.sleep(KEEPALIVE_S / 2)
             now = trio.current_time()
-            if now - self.last_heard > SILENT_S or now - self.last_message > IDLE_S:
+            if now - self.last_received_at > SILENT_S or now - self.last_message_at > IDLE_S:
                 return
-            if self.identity is None and now - self.began > ANONYMOUS_S:
+            if self.identity is None and now - self.opened_at > ANONYMOUS_S:
                 return
             if wall() > self.valid_until:
                 return

@@ -37,7 +37,7 @@ from pyswarm.node.join import REMOVED_CODE
 from pyswarm.node.messages import RaftPacket
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.connection import Broken, Connection, Refused
+from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.exchange import (
     FormChallenge,
@@ -71,7 +71,7 @@ MEMBERS_MAX = 4096
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
 ANONYMOUS = "stranger:"
 
-CONNECT_ERRORS = (*Broken, Refused, InvalidArgument, ValueError)
+CONNECT_ERRORS = (*CONNECTION_ERRORS, Refused, InvalidArgument, ValueError)
 """The errors of a failed connection attempt. ``ValueError`` is among them because a peer may claim
 an address that is not a valid host name."""
 
@@ -212,7 +212,7 @@ class TlsEndpoint:
         if link is None:
             return False
         if link.connection is not None:
-            link.connection.last_message = trio.current_time()
+            link.connection.last_message_at = trio.current_time()
             return link.connection.put_bytes(lane, data) or lane < wire.Lane.COMMON
         if not link.dialing:
             if link.failures and trio.current_time() < link.retry_at:
@@ -339,7 +339,7 @@ class TlsEndpoint:
             connection = Connection(Channel(tcp, context or self._client), dialed=True)
             try:
                 hello = Hello(self._addr, self.identity.node_id)
-                await connection.begin(hello, now=time.time())
+                await connection.handshake(hello, now=time.time())
                 self._check_peer(connection)
             except BaseException:
                 connection.close()
@@ -440,7 +440,9 @@ class TlsEndpoint:
         is_established = False
         try:
             with scope:
-                await connection.begin(Hello(self._addr, self.identity.node_id), now=time.time())
+                await connection.handshake(
+                    Hello(self._addr, self.identity.node_id), now=time.time()
+                )
                 if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
                     if self.on_client is None:
                         raise Refused("this node serves no clients")
@@ -514,7 +516,7 @@ class TlsEndpoint:
             kind, content = wire.open_envelope(data)
             if kind.cls is Ping:
                 return
-            connection.last_message = connection.last_heard
+            connection.last_message_at = connection.last_received_at
             if not self._may_send(connection, kind, content):
                 return
             message = wire.decode_content(kind, content)

@@ -23,11 +23,11 @@ from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.shared_secret import blind_context
-from pyswarm.node.manager import MANAGERS
+from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
-from pyswarm.runtime.tls.connection import Broken, Connection, Refused
+from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials, trusting_context
 from pyswarm.runtime.tls.endpoint import why_broken
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
@@ -84,11 +84,11 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
             tcp = await trio.open_tcp_stream(address.host, address.port)
             connection = Connection(Channel(tcp, context), dialed=True)
             try:
-                await connection.begin(Hello(), now=time.time())
+                await connection.handshake(Hello(), now=time.time())
             except BaseException:
                 connection.close()
                 raise
-    except (*Broken, trio.TooSlowError, Refused, InvalidArgument) as problem:
+    except (*CONNECTION_ERRORS, trio.TooSlowError, Refused, InvalidArgument) as problem:
         cause = (
             "timed out"
             if isinstance(problem, trio.TooSlowError)
@@ -154,7 +154,10 @@ async def join(
     context, began = trusting_context(root_pem), trio.current_time()
     with TrackedWrites():
         with trio.move_on_after(JOIN_TIMEOUT_S):
-            while MANAGERS not in last_error.details or trio.current_time() < began + NO_LEADER_S:
+            while (
+                MANAGER_COUNT_KEY not in last_error.details
+                or trio.current_time() < began + NO_LEADER_S
+            ):
                 for remote in remotes:
                     try:
                         return await _ask_one(remote, context, wanted, key_pem)

@@ -80,10 +80,10 @@ class Registrar:
         self._pending_requests = 0
         self._joining: dict[str, JoinRequest] = {}  # by request id, until the machine answers
         self._revoked: tuple[Any, frozenset[str]] = ((), frozenset())
-        node.taps[JoinRequest] = self._on_join_request
-        node.completing[JoinReply] = self._complete
-        node.taps[CertificateRequest] = self._on_message
-        node.taps[ExpiredCertificateRequest] = self._on_expired_request
+        node.message_handlers[JoinRequest] = self._on_join_request
+        node.message_completers[JoinReply] = self._complete
+        node.message_handlers[CertificateRequest] = self._on_message
+        node.message_handlers[ExpiredCertificateRequest] = self._on_expired_request
         endpoint.is_revoked = self.is_revoked
         endpoint.present_root = self.present_root
 
@@ -270,7 +270,7 @@ class Renewer:
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._number = self._rng.getrandbits(32)
         self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
-        node.taps[CertificateResponse] = self._on_message
+        node.message_handlers[CertificateResponse] = self._on_message
         self._renewal = Renewal(self._rng)
         self._parse_certificate(endpoint.credentials)
         self._schedule_renewal()

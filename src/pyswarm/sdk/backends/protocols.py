@@ -319,7 +319,7 @@ class NodeBackend(StoreBackend, Protocol):
     usage_broker: core.UsageBroker
 
     @property
-    def drivers(self) -> core.Drivers:
+    def drivers(self) -> core.SecretDrivers:
         """The functions that supply payloads of secrets and configs."""
 
     @property

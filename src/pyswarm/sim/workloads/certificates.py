@@ -153,7 +153,7 @@ class CertificateWorkload(MemberWorkload):
         longest = self._rng.choice(ABSENCES_S)
         if node is None or len(list(self._world.up())) <= MEMBERS_MIN:
             return None
-        if node.wants_seat or node.manager is not None:
+        if node.should_be_manager or node.manager is not None:
             longest = min(longest, MANAGER_ABSENCE_S)
             up = sum(self._is_up(one.id) for one in seats)
             if 2 * (up - 1) <= len(seats):

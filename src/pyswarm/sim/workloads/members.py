@@ -122,10 +122,10 @@ class MemberWorkload(Workload):
 
     def _several_roles(self, store: Store) -> Any:
         """Request two promotions and two demotions that share a turn."""
-        managers = sum(node.wants_seat for node in store.nodes())
+        managers = sum(node.should_be_manager for node in store.nodes())
         hosts = list(self._world.managers())
         for node in self._some(list(store.nodes()), 4):
-            is_manager = node.wants_seat
+            is_manager = node.should_be_manager
             if managers <= MANAGERS_MIN if is_manager else managers >= MANAGERS_MAX:
                 continue
             managers += -1 if is_manager else 1
@@ -144,9 +144,9 @@ class MemberWorkload(Workload):
         if len(self._world.hosts) < HOSTS_MAX:
             name = f"late-{len(self._world.hosts)}"
             host = self._world.add_host(name)
-            managers = sum(one.wants_seat for one in store.nodes())
-            wants_seat = managers < MANAGERS_MAX and self._rng.chance(0.5)
-            self._let_join(host, Role.MANAGER if wants_seat else Role.WORKER)
+            managers = sum(one.should_be_manager for one in store.nodes())
+            should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
+            self._let_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
         return None
 
     def _let_join(self, host: SimulatedHost, role: Role) -> None:
@@ -173,7 +173,7 @@ class MemberWorkload(Workload):
             return None
         host = self._rng.choice(members)
         if host.machine is not None and host.machine.manager is not None:
-            managers = [one for one in store.nodes() if one.wants_seat]
+            managers = [one for one in store.nodes() if one.should_be_manager]
             if len(managers) <= MANAGERS_MIN:
                 return None
         self._leaving[host.name] = None
@@ -229,7 +229,9 @@ class MemberWorkload(Workload):
         """Remove a node without force, unless it still asks to join."""
         joining = [host for host in map(self._world.hosts.get, self._waiting) if host is not None]
         asking = {host.addr for host in joining if host.identity is None}
-        workers = [one for one in store.nodes() if not one.wants_seat and one.addr not in asking]
+        workers = [
+            one for one in store.nodes() if not one.should_be_manager and one.addr not in asking
+        ]
         lost = [one for one in workers if one.state is NodeState.DOWN]
         chosen = self._rng.choice(lost or workers) if workers else None
         if chosen is None or len(workers) < 2:
@@ -254,7 +256,7 @@ class MemberWorkload(Workload):
             if (identity := self._certified.get(host.node_id, host.identity)) is not None
             and (
                 (node := settled.node(identity.node_id)) is None
-                or not (node.wants_seat or node.role is Role.MANAGER)
+                or not (node.should_be_manager or node.role is Role.MANAGER)
             )
         ]
         if liars:

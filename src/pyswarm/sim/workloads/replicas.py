@@ -47,7 +47,7 @@ from pyswarm.node.formation import (
     member_state,
     peers_found,
 )
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Configuration
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.services import Setting, Workload, changed_node, forced
@@ -441,7 +441,7 @@ class ReplicaWorkload(Workload):
         dead = [node for node in store.nodes() if node.id not in here]
         for node in dead:
             demotion = changed_node(node, desired_role=Role.WORKER)
-            body = demotion if node.wants_seat else RemoveNode(node.id, True)
+            body = demotion if node.should_be_manager else RemoveNode(node.id, True)
             self._world.request(host, body, super()._answered)
         return bool(dead)
 
@@ -461,7 +461,7 @@ def _is_ready(host: SimulatedHost) -> bool:
 
 
 def _voters(configuration: Configuration) -> list[str]:
-    return [holder(member).node_id for member in configuration.members if member.voter]
+    return [node_of_member(member).node_id for member in configuration.members if member.voter]
 
 
 def _own_state(host: SimulatedHost) -> PeerState:

@@ -55,7 +55,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.resources import ResourceRequirements
 from pyswarm.node.config import TICK_S
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
@@ -356,7 +356,7 @@ class Workload:
             voters = self._staying_voters(store)
             role, allowed = Role.WORKER, len(voters - {node.id}) >= MANAGERS_MIN
         else:
-            role, allowed = Role.MANAGER, sum(one.wants_seat for one in nodes) < MANAGERS_MAX
+            role, allowed = Role.MANAGER, sum(one.should_be_manager for one in nodes) < MANAGERS_MAX
         return changed_node(node, desired_role=role) if allowed else None
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
@@ -365,11 +365,11 @@ class Workload:
         if leader is None or leader.machine is None or leader.machine.manager is None:
             return frozenset()
         members = leader.machine.manager.replica.configuration.members
-        voting = [store.node(holder(one).node_id) for one in members if one.voter]
-        return frozenset([one.id for one in voting if one is not None and one.wants_seat])
+        voting = [store.node(node_of_member(one).node_id) for one in members if one.voter]
+        return frozenset([one.id for one in voting if one is not None and one.should_be_manager])
 
     def _remove_node(self, store: Store) -> Any:
-        nodes = [one for one in store.nodes() if not one.wants_seat]
+        nodes = [one for one in store.nodes() if not one.should_be_manager]
         if len(nodes) < 2 or len(self.removed) >= NODES_REMOVED_MAX or self._rng.chance(0.5):
             return None
         node = self._rng.choice(nodes)
@@ -381,9 +381,9 @@ class Workload:
         if self._joined < HOSTS_JOINING_MAX:
             self._joined += 1
             host = self._world.add_host(f"late-{self._joined}")
-            managers = sum(one.wants_seat for one in store.nodes())
-            wants_seat = managers < MANAGERS_MAX and self._rng.chance(0.5)
-            self._ask_to_join(host, Role.MANAGER if wants_seat else Role.WORKER)
+            managers = sum(one.should_be_manager for one in store.nodes())
+            should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
+            self._ask_to_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
         return None
 
     def _ask_to_join(self, host: SimulatedHost, role: Role) -> None:

@@ -214,8 +214,8 @@ async def test_a_peer_that_falls_silent_is_given_up(monkeypatch: pytest.MonkeyPa
         a.say(b, Heartbeat("s"))
         await until(lambda: bool(b.heard))
         (line,) = a.door._members
-        heard_at = line.last_heard
-        await until(lambda: line.last_heard > heard_at)  # signs of life keep it
+        heard_at = line.last_received_at
+        await until(lambda: line.last_received_at > heard_at)  # signs of life keep it
         assert list(a.door._members) == [line]
         for one in b.door._members:
             monkeypatch.setattr(one, "put", lambda _: True)  # the host is gone, TCP says nothing

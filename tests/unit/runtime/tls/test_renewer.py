@@ -39,13 +39,15 @@ class Member(Peer):
         self.machine = SimpleNamespace(
             node_id=node_id, manager=None, managers=managers, agent=self.agent
         )
-        self.taps: dict[type, Any] = {}
-        node: Any = SimpleNamespace(machine=self.machine, taps=self.taps, clock=SystemClock())
+        self.message_handlers: dict[type, Any] = {}
+        node: Any = SimpleNamespace(
+            machine=self.machine, message_handlers=self.message_handlers, clock=SystemClock()
+        )
         none: Any = None  # without a seat it asks, and signs nothing
         self.renewer = Renewer(node, self.door, none, self.store, lambda fields: None)
 
     def _hear(self, identity: Identity | None, addr: str, message: Any) -> None:
-        self.taps[type(message)](identity, addr, message)
+        self.message_handlers[type(message)](identity, addr, message)
 
 
 async def renewed(

@@ -30,16 +30,16 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
         raise Unavailable("this replica is no longer the leader")
     node: Node = store.need("node", admission.node_id)
     can_be_spare = is_replica(node) and store.swarm.format >= REPLICAS_FORMAT
-    if (can_be_spare or admission.managers) and not node.wants_seat:
+    if (can_be_spare or admission.managers) and not node.should_be_manager:
         promotion = UpdateNode(node.id, node.version, replace(node.spec, desired_role=Role.MANAGER))
         replaced = predecessors(
             store, Request("admission", promotion), manager.replica, leader.machine.config
         )
-        is_missing = sum(one.wants_seat for one in store.nodes()) < admission.managers
+        is_missing = sum(one.should_be_manager for one in store.nodes()) < admission.managers
         if can_be_spare or replaced or is_missing:
             node = await leader.request(promotion)
     await remove_former_selves(leader, node)
-    return node.wants_seat
+    return node.should_be_manager
 
 
 async def remove_former_selves(manager: RunningNode, node: Node) -> None:
@@ -51,4 +51,4 @@ async def remove_former_selves(manager: RunningNode, node: Node) -> None:
 def _is_earlier_identity(other: Node, node: Node) -> bool:
     """The address alone would not do: a stopped node's address may have been given to another."""
     is_same = (other.addr, other.hostname) == (node.addr, node.hostname)
-    return is_same and other.id != node.id and not other.wants_seat
+    return is_same and other.id != node.id and not other.should_be_manager

@@ -380,7 +380,7 @@ class Replica:
                 await wait_ready(member.node, None)
                 if was_manager and member.is_manager:
                     return
-            if member.own_node.wants_seat:
+            if member.own_node.should_be_manager:
                 await _poll(member)
             elif await self._request_promotion(member):
                 return

@@ -25,7 +25,7 @@ from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.log_broker import LogBroker
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.secret_drivers import Drivers
+from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.runtime.tls import ExternalCA, TlsEndpoint
 from pyswarm.runtime.usage import UsageBroker
 from pyswarm.scheduler.policy import MakeScheduler
@@ -137,7 +137,7 @@ class Member(NodeBackend):
         return self._disk.directory
 
     @property
-    def drivers(self) -> Drivers:
+    def drivers(self) -> SecretDrivers:
         return self.node.drivers
 
     @property
@@ -279,4 +279,4 @@ class Member(NodeBackend):
         with trio.move_on_after(WRAP_S):
             while not self.has_stopped and self.store.version < written.version:
                 await self.node.wait_changed()
-            await self.node.keys.settled()
+            await self.node.keys.wait_wrapped()

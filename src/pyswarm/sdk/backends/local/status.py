@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm.durations import Histogram
-from pyswarm.node.membership import holder
+from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.self_check import own_problem
@@ -78,7 +78,9 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
                 seen[id] = "reachable"
     elif not leader_id:
         seen = {
-            id: "reachable" if id == manager.replica.id or manager.hears(id) else "unreachable"
+            id: "reachable"
+            if id == manager.replica.id or manager.is_reachable(id)
+            else "unreachable"
             for id in raft.configuration.voters
         }
     found = []
@@ -123,7 +125,7 @@ def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
         member = raft.configuration.get(one.id)
         if member is None:
             continue
-        place, ago = holder(member), one.heard_ticks_ago
+        place, ago = node_of_member(member), one.heard_ticks_ago
         found.append(
             Follower(
                 place.node_id,
