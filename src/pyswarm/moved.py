@@ -240,6 +240,15 @@ MODULES = {
 
 NAMES = {
     "api.asks.Host": "docker.api.operations.HostOperation",
+    "api.client.Look": "docker.api.client.read_set.SwarmPart",
+    "api.client.MARK": "docker.api.client.secret_digests.DIGEST_LABEL",
+    "api.client.NeedsAll": "docker.api.client.read_set.NeedsWholeSwarm",
+    "api.client.Watched": "docker.api.client.read_set.RecordingReader",
+    "api.client.comparison": "docker.api.client.calls.comparison_call",
+    "api.client.in_version": "docker.api.client.versions.adapt_to_version",
+    "api.client.is_marked": "docker.api.client.secret_digests.has_matching_digest",
+    "api.client.refusal": "docker.api.client.refusals.error_from_response",
+    "api.client.uncovered": "docker.api.client.read_set.parts_to_fetch",
     "api.convert.Said": "docker.api.convert.parts.GoStruct",
     "cluster.AddService": "sdk.AddService",
     "cluster.Blocked": "sdk.Blocked",

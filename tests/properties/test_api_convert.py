@@ -243,7 +243,7 @@ services = st.builds(
 
 
 def read(body: Any) -> ServiceSpec:
-    return service_spec_of(GoStruct(SERVICE_SPEC.take(body, "")))
+    return service_spec_of(GoStruct(SERVICE_SPEC.convert(body, "")))
 
 
 @given(services)

@@ -18,7 +18,7 @@ from pyswarm.cli.commands import pyswarm
 from pyswarm.control.wire_classes import value_classes
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
-from pyswarm.docker.api.versions import MIN_VERSION, version_text
+from pyswarm.docker.api.versions import MIN_VERSION, format_version
 from pyswarm.errors import SwarmError
 from pyswarm.model import GenericResource
 from pyswarm.node import lookup
@@ -111,7 +111,7 @@ def requests() -> Iterator[str]:
     for one in (one for table in TABLES for one in table):
         path = re.sub(r"\{\w+\.\.\.\}", "some/name", one.pattern)
         path = re.sub(r"\{\w+\}", "name", path)
-        yield f"{one.method} /v{version_text(max(one.since, MIN_VERSION))}{path}"
+        yield f"{one.method} /v{format_version(max(one.since, MIN_VERSION))}{path}"
 
 
 def unanswered(line: str) -> str:

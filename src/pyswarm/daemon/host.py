@@ -50,7 +50,7 @@ from pyswarm.docker.api.host_operations import (
     RemoteManager,
     SwarmLocked,
     WrongKey,
-    own_wording,
+    pyswarm_wording,
 )
 from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence, SwarmError, Unavailable
 from pyswarm.ioutil import addresses
@@ -165,7 +165,7 @@ class Host:
             if self._state is HostState.LOCKED:
                 raise SwarmLocked
             if self._state is HostState.INACTIVE:
-                raise NoManager(own_wording(NEVER_JOINED))
+                raise NoManager(pyswarm_wording(NEVER_JOINED))
             if isinstance(self._error, CertificateExpired):
                 raise CertificatesExpired
             raise NoManager(WORKER if self._state is HostState.PENDING else STARTING)

@@ -67,7 +67,7 @@ def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
     recorded = json.dumps(CASES[name]["services"])
     recorded = recorded.replace("$DIR", str(FOLDER / name)).replace("$FOLDER", str(FOLDER))
     sent = json.loads(recorded)
-    theirs = [service_spec_of(GoStruct(SERVICE_SPEC.take(body, ""))) for body in sent]
+    theirs = [service_spec_of(GoStruct(SERVICE_SPEC.convert(body, ""))) for body in sent]
     ours = as_the_cli(CASES[name]).services
     assert sorted(ours) == [spec.name for spec in theirs]
     for spec in theirs:

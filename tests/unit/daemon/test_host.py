@@ -211,7 +211,7 @@ async def test_locked_host_needs_the_correct_unlock_key(tmp_path: Path) -> None:
         assert (state.state, state.node_id, state.error) == (
             HostState.LOCKED,
             "",
-            host_operations.own_wording(host_operations.LOCKED),
+            host_operations.pyswarm_wording(host_operations.LOCKED),
         )
         assert state.node_addr
         with pytest.raises(host_operations.SwarmLocked):

@@ -15,7 +15,7 @@ from hypothesis import given, settings, strategies as st
 
 from pyswarm.docker.api.errors import answer_to
 from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.rendering import answer as json_answer
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.errors import NotFound
 from pyswarm.ioutil import httpserver
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
@@ -39,7 +39,7 @@ async def echo(method: str, target: str, headers: Mapping[str, str], body: bytes
         return Response(200, headers=(("X", "a\r\nb"),))
     if target == "/empty":
         return Response(204, content_type="")
-    return json_answer({"method": method, "target": target, "size": len(body)})
+    return json_response({"method": method, "target": target, "size": len(body)})
 
 
 Talk = Callable[[Any], Awaitable[None]]
@@ -278,7 +278,7 @@ def test_dripping_bytes_does_not_extend_the_time_of_a_head() -> None:
 def test_slow_handler_is_not_timed_out() -> None:
     async def slow(*_: Any) -> Response:
         await trio.sleep(httpserver.BODY_TIMEOUT_S * 3)
-        return json_answer("done")
+        return json_response("done")
 
     (answer,) = exchanged(post(b"abc"), "POST", respond=slow)
     assert json.loads(answer.body) == "done"
@@ -287,7 +287,7 @@ def test_slow_handler_is_not_timed_out() -> None:
 def test_a_handler_has_all_of_its_time_on_a_connection_that_idled() -> None:
     async def slow(*_: Any) -> Response:
         await trio.sleep(httpserver.IDLE_TIMEOUT_S * 0.9)
-        return json_answer("done")
+        return json_response("done")
 
     async def talk(stream: Any) -> None:
         await trio.sleep(httpserver.IDLE_TIMEOUT_S * 0.9)

@@ -162,9 +162,9 @@ def test_history_and_log_keep_a_bounded_number_of_bytes(monkeypatch):
 
 
 def test_the_engine_api_and_the_dashboard_keep_a_bounded_number_of_bytes(monkeypatch):
-    monkeypatch.setattr(rendering, "RENDERED_BYTES_MAX", 500_000)
+    monkeypatch.setattr(rendering, "CACHED_BYTES_MAX", 500_000)
     monkeypatch.setattr(feed, "PAST_BYTES_MAX", 500_000)
-    rendered, dashboard = rendering.Rendered(), feed.Feed(lambda: None)
+    rendered, dashboard = rendering.RenderCache(), feed.Feed(lambda: None)
     for number in range(40):
         payload = replace(PAYLOAD, ciphertext=bytes([number]) * 100_000)
         secret = Secret(f"s{number}", SecretSpec("gone"), payload)

@@ -24,7 +24,7 @@ import attrs
 from pyswarm.docker.api import gojson
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.messages import ApiVersion, HttpRequest
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.versions import is_legacy_version
 
 EMPTY_BODY = "got EOF while reading request body"
 
@@ -34,78 +34,78 @@ class WrongType(Exception):
 
 
 class JsonType:
-    """A type of JSON values. ``go`` is its name in Go."""
+    """A type of JSON values. ``go_name`` is its name in Go."""
 
-    go: str = "interface {}"
+    go_name: str = "interface {}"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         """Check and convert a value; ``where`` is ``Struct.Path.Of.Field``, or "" for the body."""
         return value
 
-    def refuse(self, value: Any, where: str) -> NoReturn:
+    def reject(self, value: Any, where: str) -> NoReturn:
         """Raise Go's error for a value of the wrong type."""
         place = f"struct field {where}" if where else "value"
         raise WrongType(
-            f"json: cannot unmarshal {self.named(value)} into Go {place} of type {self.go}"
+            f"json: cannot unmarshal {self.describe(value)} into Go {place} of type {self.go_name}"
         )
 
-    def named(self, value: Any) -> str:
+    def describe(self, value: Any) -> str:
         """Return Go's name for the type of the value."""
         return gojson.kind_of(value)
 
 
-class _Text(JsonType):
-    go = "string"
+class _String(JsonType):
+    go_name = "string"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) is not str:
-            self.refuse(value, where)
+            self.reject(value, where)
         return value
 
 
 class _Bool(JsonType):
-    go = "bool"
+    go_name = "bool"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) is not bool:
-            self.refuse(value, where)
+            self.reject(value, where)
         return value
 
 
 @attrs.frozen
 class _Integer(JsonType):
-    go: str
-    least: int
-    most: int
+    go_name: str
+    minimum: int
+    maximum: int
 
-    def take(self, value: Any, where: str) -> Any:
-        if type(value) is not int or not self.least <= value <= self.most:
-            self.refuse(value, where)
+    def convert(self, value: Any, where: str) -> Any:
+        if type(value) is not int or not self.minimum <= value <= self.maximum:
+            self.reject(value, where)
         return value
 
-    def named(self, value: Any) -> str:
+    def describe(self, value: Any) -> str:
         if type(value) in (int, float):
             return f"number {json.dumps(value)}"
         return gojson.kind_of(value)
 
 
 class _Float(JsonType):
-    go = "float64"
+    go_name = "float64"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) not in (int, float):
-            self.refuse(value, where)
+            self.reject(value, where)
         return value
 
 
 class _Bytes(JsonType):
-    """Bytes, which JSON has as base64."""
+    """Bytes, which JSON represents as base64."""
 
-    go = "[]uint8"
+    go_name = "[]uint8"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) is not str:
-            self.refuse(value, where)
+            self.reject(value, where)
         plain = value.replace("\r", "").replace("\n", "")
         try:
             data = binascii.a2b_base64(plain, strict_mode=True)
@@ -113,12 +113,12 @@ class _Bytes(JsonType):
                 return data
         except ValueError:
             pass
-        place = gojson.wrong_base64_at(plain)
+        place = gojson.base64_error_position(plain)
         raise WrongType(f"illegal base64 data at input byte {place}")
 
 
 ANY = JsonType()
-STRING = _Text()
+STRING = _String()
 BOOL = _Bool()
 FLOAT = _Float()
 BYTES = _Bytes()
@@ -131,61 +131,61 @@ DURATION = _Integer("time.Duration", -(2**63), 2**63 - 1)  # nanoseconds
 
 @attrs.frozen
 class List(JsonType):
-    """A list of values of one shape. ``pointers``: Go's type name says that they are pointers."""
+    """A list of values of one shape. With ``pointers``, Go's type name marks them as pointers."""
 
     item: JsonType
     pointers: bool = False
 
     @property
-    def go(self) -> str:  # type: ignore[override]
-        return f"[]{'*' * self.pointers}{self.item.go}"
+    def go_name(self) -> str:  # type: ignore[override]
+        return f"[]{'*' * self.pointers}{self.item.go_name}"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) is not list:
-            self.refuse(value, where)
-        take = self.item.take
-        return [None if one is None else take(one, where) for one in value]
+            self.reject(value, where)
+        convert_item = self.item.convert
+        return [None if one is None else convert_item(one, where) for one in value]
 
 
 @attrs.frozen
 class Map(JsonType):
-    """An object with any keys, whose values are strings; null is an empty one."""
+    """An object with arbitrary keys and string values. A null value becomes an empty string."""
 
     item: JsonType
 
     @property
-    def go(self) -> str:  # type: ignore[override]
-        return f"map[string]{self.item.go}"
+    def go_name(self) -> str:  # type: ignore[override]
+        return f"map[string]{self.item.go_name}"
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         if type(value) is not dict:
-            self.refuse(value, where)
-        take = self.item.take
-        return {key: "" if one is None else take(one, where) for key, one in value.items()}
+            self.reject(value, where)
+        convert_item = self.item.convert
+        return {key: "" if one is None else convert_item(one, where) for key, one in value.items()}
 
 
 class Struct(JsonType):
-    """An object with known fields. ``go`` is its full name: ``swarm.ServiceSpec``."""
+    """An object with known fields. ``go_name`` is its full name: ``swarm.ServiceSpec``."""
 
     def __init__(
-        self, go: str, fields: Mapping[str, JsonType] | None = None, **more: JsonType
+        self, go_name: str, fields: Mapping[str, JsonType] | None = None, **more: JsonType
     ) -> None:
-        self.go = go
+        self.go_name = go_name
         self.fields: dict[str, JsonType] = {**(fields or {}), **more}
-        self._short = go.rpartition(".")[2]
-        self._known = {name.lower(): name for name in self.fields}
+        self._short_name = go_name.rpartition(".")[2]
+        self._fields_by_lower_name = {name.lower(): name for name in self.fields}
 
-    def take(self, value: Any, where: str) -> dict[str, Any]:
+    def convert(self, value: Any, where: str) -> dict[str, Any]:
         if type(value) is not dict:
-            self.refuse(value, where)
+            self.reject(value, where)
         path = where.partition(".")[2]
-        before = f"{self._short}.{path}." if path else f"{self._short}."
-        taken: dict[str, Any] = {}
+        before = f"{self._short_name}.{path}." if path else f"{self._short_name}."
+        converted: dict[str, Any] = {}
         for key, one in value.items():
-            name = key if key in self.fields else self._known.get(key.lower())
+            name = key if key in self.fields else self._fields_by_lower_name.get(key.lower())
             if name is not None and one is not None:
-                taken[name] = self.fields[name].take(one, before + name)
-        return taken
+                converted[name] = self.fields[name].convert(one, before + name)
+        return converted
 
 
 def decode(
@@ -195,27 +195,27 @@ def decode(
 
     ``check`` may refuse the parsed JSON before it is converted.
     """
-    recorded = as_recorded(request.version)
-    if not recorded:
+    is_legacy = is_legacy_version(request.version)
+    if not is_legacy:
         _check_content_type(request)
     if not request.body.strip():
-        if recorded:
+        if is_legacy:
             raise Refused(400, EMPTY_BODY)
         return {}
     try:
         value, end = gojson.parse(request.body)
-        if not recorded and end < len(request.body):
+        if not is_legacy and end < len(request.body):
             raise Refused(400, "unexpected content after JSON")
         if check is not None:
             check(value)
-        return {} if value is None else shape.take(value, "")
+        return {} if value is None else shape.convert(value, "")
     except (gojson.BadJson, WrongType) as problem:
-        raise Refused(400, json_text(str(problem), request.version)) from None
+        raise Refused(400, json_error_message(str(problem), request.version)) from None
 
 
-def json_text(text: str, version: ApiVersion) -> str:
+def json_error_message(text: str, version: ApiVersion) -> str:
     """Return the parser's message in the form of that API version."""
-    return text if as_recorded(version) else f"invalid JSON: {text}"
+    return text if is_legacy_version(version) else f"invalid JSON: {text}"
 
 
 _JSON_TYPE = re.compile(r"application/json\s*(;.*)?", re.IGNORECASE)

@@ -11,8 +11,8 @@ from typing import Any
 
 from pyswarm.docker.api.container_view import NO_CONTAINER
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.local import Container, Sample
-from pyswarm.docker.api.rendering import ZERO_TIME, nanoseconds, time_text
+from pyswarm.docker.api.local import Container, UsageSample
+from pyswarm.docker.api.rendering import ZERO_TIME, format_time, nanoseconds
 
 _BLOCKS = (
     *("io_service_bytes_recursive", "io_serviced_recursive", "io_queue_recursive"),
@@ -21,8 +21,8 @@ _BLOCKS = (
 )
 
 
-def shown_usage(
-    one: Container, facts: HostInfo, before: Sample | None, now: Sample | None
+def show_usage(
+    one: Container, facts: HostInfo, before: UsageSample | None, now: UsageSample | None
 ) -> dict[str, Any]:
     """Return one answer of the stream. Without ``now``, the container does not run: all is zero."""
     spec = one.task.spec
@@ -33,8 +33,8 @@ def shown_usage(
     )
     memory = {} if now is None else {"usage": now.memory_bytes, "stats": {}, "limit": limit}
     return {
-        "read": ZERO_TIME if now is None else time_text(now.at),
-        "preread": ZERO_TIME if before is None else time_text(before.at),
+        "read": ZERO_TIME if now is None else format_time(now.at),
+        "preread": ZERO_TIME if before is None else format_time(before.at),
         "pids_stats": processes,
         "blkio_stats": dict.fromkeys(_BLOCKS),
         "num_procs": 0,
@@ -47,7 +47,7 @@ def shown_usage(
     }
 
 
-def _cpu(sample: Sample | None, facts: HostInfo) -> dict[str, Any]:
+def _cpu(sample: UsageSample | None, facts: HostInfo) -> dict[str, Any]:
     used = 0 if sample is None else nanoseconds(sample.cpu_seconds)
     host = {}
     if sample is not None:

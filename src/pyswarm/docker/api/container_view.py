@@ -10,7 +10,7 @@ from pyswarm.docker.api.convert.containers import show_container
 from pyswarm.docker.api.convert.mounts import show_mount
 from pyswarm.docker.api.convert.parts import nonnull, omitempty
 from pyswarm.docker.api.local import Container
-from pyswarm.docker.api.rendering import time_text
+from pyswarm.docker.api.rendering import format_time
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Mount, MountType, NetworkAttachment, PortConfig, TaskState
 from pyswarm.model.host_ports import published_on_host
@@ -25,19 +25,19 @@ SHM_BYTES = 64 * 1024 * 1024  # the size of /dev/shm in Docker
 NO_CONTAINER = ContainerSpec(image="")
 
 
-def state_of(one: Container) -> str:
+def state_of(container: Container) -> str:
     """Return Docker's name for the state: ``created``, ``running`` or ``exited``."""
-    state = one.task.state
-    if state is TaskState.RUNNING or (state is TaskState.STARTING and one.started_at):
+    state = container.task.state
+    if state is TaskState.RUNNING or (state is TaskState.STARTING and container.started_at):
         return "running"
     return "created" if state < TaskState.RUNNING else "exited"
 
 
-def labels_of(one: Container) -> dict[str, str]:
+def labels_of(container: Container) -> dict[str, str]:
     """Return the container's labels, and those by which Docker identifies its task."""
-    task, spec = one.task, one.task.spec.container or NO_CONTAINER
+    task, spec = container.task, container.task.spec.container or NO_CONTAINER
     swarm = {
-        "node.id": one.node_id,
+        "node.id": container.node_id,
         "service.id": task.service_id,
         "service.name": task.service_name,
         "task": "",
@@ -62,35 +62,35 @@ def image_of(spec: ContainerSpec) -> str:
 
 
 def endpoint_id(*parts: str) -> str:
-    """Return an id for something that has one only in Docker."""
+    """Derive an id for an object that has an id in Docker but none in pyswarm."""
     return hashlib.sha256(" ".join(parts).encode()).hexdigest()
 
 
 # -- in a list
 
 
-def container_row(one: Container, networks: Names, now: float) -> dict[str, Any]:
+def container_row(container: Container, networks: Names, now: float) -> dict[str, Any]:
     """Return a row of ``docker ps``."""
-    task, spec = one.task, one.task.spec.container or NO_CONTAINER
+    task, spec = container.task, container.task.spec.container or NO_CONTAINER
     return {
-        "Id": one.id,
+        "Id": container.id,
         "Names": ["/" + task.name],
         "Image": image_of(spec),
         "ImageID": image_id(image_of(spec)),
-        "Command": " ".join(_argv(one, spec)),
-        "Created": int(one.created_at),
+        "Command": " ".join(_argv(container, spec)),
+        "Created": int(container.created_at),
         "Ports": [_row_port(port) for port in published_on_host(task.port_status)],
-        "Labels": labels_of(one),
-        "State": state_of(one),
-        "Status": status_text(one, now),
+        "Labels": labels_of(container),
+        "State": state_of(container),
+        "Status": status_text(container, now),
         "HostConfig": {"NetworkMode": "default"},
-        "NetworkSettings": {"Networks": _networks(one, networks)},
+        "NetworkSettings": {"Networks": _show_networks(container, networks)},
         "Mounts": [_mount_point(mount, {}) for mount in spec.mounts],
     }
 
 
-def _argv(one: Container, spec: ContainerSpec) -> tuple[str, ...]:
-    return one.argv or (*spec.command, *spec.args)
+def _argv(container: Container, spec: ContainerSpec) -> tuple[str, ...]:
+    return container.argv or (*spec.command, *spec.args)
 
 
 def _row_port(port: PortConfig) -> dict[str, Any]:
@@ -102,16 +102,22 @@ def _row_port(port: PortConfig) -> dict[str, Any]:
     }
 
 
-def status_text(one: Container, now: float) -> str:
+def status_text(container: Container, now: float) -> str:
     """Return the status, such as ``Up 5 minutes (healthy)`` or ``Exited (1) 2 seconds ago``."""
-    state = state_of(one)
+    state = state_of(container)
     if state == "created":
         return "Created"
     if state == "exited":
-        since = f" {ago(now - one.ended_at)} ago" if one.ended_at else ""
-        return f"Exited ({one.task.exit_code}){since}"
-    health = {"": "", "starting": " (health: starting)"}.get(one.health, f" ({one.health})")
-    return "Up" + (f" {ago(now - one.started_at)}" if one.started_at else "") + health
+        since = f" {format_duration(now - container.ended_at)} ago" if container.ended_at else ""
+        return f"Exited ({container.task.exit_code}){since}"
+    health = {"": "", "starting": " (health: starting)"}.get(
+        container.health, f" ({container.health})"
+    )
+    return (
+        "Up"
+        + (f" {format_duration(now - container.started_at)}" if container.started_at else "")
+        + health
+    )
 
 
 _UNITS = ((60, 1, "second"), (3600, 60, "minute"), (48 * 3600, 3600, "hour"))
@@ -119,7 +125,7 @@ _LONG_UNITS = ((14, 1, "day"), (60, 7, "week"), (730, 30, "month"))
 _DAY_S = 24 * 3600
 
 
-def ago(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration like Docker."""
     whole = max(int(seconds), 0)
     if whole < 1:
@@ -130,31 +136,31 @@ def ago(seconds: float) -> str:
         return "About an hour"
     for below, size, unit in _UNITS:
         if whole < below:
-            return _counted(whole // size, unit)
+            return _pluralize(whole // size, unit)
     days = whole // _DAY_S
     for below, size, unit in _LONG_UNITS:
         if days < below:
-            return _counted(days // size, unit)
-    return _counted(days // 365, "year")
+            return _pluralize(days // size, unit)
+    return _pluralize(days // 365, "year")
 
 
-def _counted(count: int, unit: str) -> str:
+def _pluralize(count: int, unit: str) -> str:
     return f"{count} {unit}" + ("s" if count != 1 else "")
 
 
 # -- in full
 
 
-def container_details(one: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
+def container_details(container: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
     """Return the answer for ``docker inspect``."""
-    task, spec = one.task, one.task.spec.container or NO_CONTAINER
-    argv = _argv(one, spec) or ("",)
+    task, spec = container.task, container.task.spec.container or NO_CONTAINER
+    argv = _argv(container, spec) or ("",)
     return {
-        "Id": one.id,
-        "Created": time_text(one.created_at),
+        "Id": container.id,
+        "Created": format_time(container.created_at),
         "Path": argv[0],
         "Args": list(argv[1:]),
-        "State": _state(one),
+        "State": _show_state(container),
         "Image": image_id(image_of(spec)),
         "ResolvConfPath": "",
         "HostnamePath": "",
@@ -168,17 +174,17 @@ def container_details(one: Container, networks: Names, volumes: Paths) -> dict[s
         "ProcessLabel": "",
         "AppArmorProfile": "",
         "ExecIDs": None,
-        "HostConfig": _host_config(one, spec),
+        "HostConfig": _show_host_config(container, spec),
         "GraphDriver": {"Data": None, "Name": "pyswarm"},
         "Mounts": [_mount_point(mount, volumes) for mount in spec.mounts],
-        "Config": _config(one, spec),
+        "Config": _show_config(container, spec),
         "NetworkSettings": {
             "Bridge": "",
             "SandboxID": endpoint_id("sandbox", task.id),
             "HairpinMode": False,
             "LinkLocalIPv6Address": "",
             "LinkLocalIPv6PrefixLen": 0,
-            "Ports": _published(published_on_host(task.port_status)),
+            "Ports": _published_ports(published_on_host(task.port_status)),
             "SandboxKey": "",
             "SecondaryIPAddresses": None,
             "SecondaryIPv6Addresses": None,
@@ -190,37 +196,37 @@ def container_details(one: Container, networks: Names, volumes: Paths) -> dict[s
             "IPPrefixLen": 0,
             "IPv6Gateway": "",
             "MacAddress": "",
-            "Networks": _networks(one, networks),
+            "Networks": _show_networks(container, networks),
         },
     }
 
 
-def _state(one: Container) -> dict[str, Any]:
-    state, is_running = state_of(one), state_of(one) == "running"
+def _show_state(container: Container) -> dict[str, Any]:
+    state, is_running = state_of(container), state_of(container) == "running"
     health = None
-    if one.health:
-        health = {"Status": one.health, "FailingStreak": one.failures, "Log": []}
+    if container.health:
+        health = {"Status": container.health, "FailingStreak": container.failures, "Log": []}
     return {
         "Status": state,
         "Running": is_running,
         "Paused": False,
         "Restarting": False,
-        "OOMKilled": "out of memory" in one.task.err,
+        "OOMKilled": "out of memory" in container.task.err,
         "Dead": False,
-        "Pid": one.task.pid if is_running else 0,
-        "ExitCode": one.task.exit_code,
-        "Error": one.task.err if state == "created" else "",
-        "StartedAt": time_text(one.started_at),
-        "FinishedAt": time_text(one.ended_at),
+        "Pid": container.task.pid if is_running else 0,
+        "ExitCode": container.task.exit_code,
+        "Error": container.task.err if state == "created" else "",
+        "StartedAt": format_time(container.started_at),
+        "FinishedAt": format_time(container.ended_at),
         **nonnull(Health=health),
     }
 
 
-def _config(one: Container, spec: ContainerSpec) -> dict[str, Any]:
+def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
     shown = show_container(spec)
-    ports = _exposed(published_on_host(one.task.port_status))
+    ports = _exposed_ports(published_on_host(container.task.port_status))
     return {
-        "Hostname": spec.hostname or one.id[:12],
+        "Hostname": spec.hostname or container.id[:12],
         "Domainname": "",
         "User": spec.user,
         "AttachStdin": False,
@@ -238,13 +244,13 @@ def _config(one: Container, spec: ContainerSpec) -> dict[str, Any]:
         "WorkingDir": spec.dir,
         "Entrypoint": list(spec.command) or None,
         "OnBuild": None,
-        "Labels": labels_of(one),
+        "Labels": labels_of(container),
         **omitempty(StopSignal=spec.stop_signal),
     }
 
 
-def _host_config(one: Container, spec: ContainerSpec) -> dict[str, Any]:
-    task, shown = one.task, show_container(spec)
+def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
+    task, shown = container.task, show_container(spec)
     limits, log = task.spec.resources.limits, task.log_driver or task.spec.log_driver
     dns = spec.dns
     return {
@@ -255,7 +261,7 @@ def _host_config(one: Container, spec: ContainerSpec) -> dict[str, Any]:
             "Config": dict(log.options) if log is not None else {},
         },
         "NetworkMode": "default",
-        "PortBindings": _published(published_on_host(task.port_status)),
+        "PortBindings": _published_ports(published_on_host(task.port_status)),
         "RestartPolicy": {"Name": "", "MaximumRetryCount": 0},
         "AutoRemove": False,
         "VolumeDriver": "",
@@ -318,11 +324,11 @@ def _mount_point(mount: Mount, volumes: Paths) -> dict[str, Any]:
     }
 
 
-def _exposed(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
+def _exposed_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
     return {f"{port.target_port}/{port.protocol}": {} for port in ports}
 
 
-def _published(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
+def _published_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
     shown: dict[str, Any] = {}
     for port in ports:
         bound = {"HostIp": "0.0.0.0", "HostPort": str(port.published_port)}
@@ -330,12 +336,12 @@ def _published(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
     return shown
 
 
-def _networks(one: Container, names: Names) -> dict[str, Any]:
+def _show_networks(container: Container, names: Names) -> dict[str, Any]:
     return {
         names.get(attached.network_id, attached.network_id): show_endpoint(
-            attached, one.task.id, one.id
+            attached, container.task.id, container.id
         )
-        for attached in one.task.networks
+        for attached in container.task.networks
     }
 
 

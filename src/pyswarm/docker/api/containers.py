@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any
 
-from pyswarm.docker.api.container_stats import shown_usage
+from pyswarm.docker.api.container_stats import show_usage
 from pyswarm.docker.api.container_view import (
     Names,
     container_details,
@@ -29,23 +29,23 @@ from pyswarm.docker.api.local import (
     Container,
     ContainerLogOptions,
     Containers,
-    Processes,
-    Sample,
+    ProcessListing,
+    UsageSample,
 )
 from pyswarm.docker.api.logs import attach_response, check_streams, log_options, log_response
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route, Streamed
 from pyswarm.docker.api.operations import (
-    AwaitEnd,
     HostOperation,
-    Live,
-    Local,
+    LiveState,
+    LocalOperation,
     Read,
     ReadLocalLogs,
+    WaitForExit,
     WatchUsage,
 )
 from pyswarm.docker.api.patterns import matches
-from pyswarm.docker.api.rendering import answer, document
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.rendering import document, json_response
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import Protocol
 from pyswarm.model.engine import Volume
@@ -69,7 +69,7 @@ HEALTHS = ("starting", "healthy", "unhealthy", "none")
 
 def find_container(reference: str) -> Generator[Any, Any, Container]:
     """Find a container by id, name or id prefix, or by the id of its task."""
-    found: Containers = yield Local("containers")
+    found: Containers = yield LocalOperation("containers")
     name = reference.removeprefix("/")
     for one in found.all:
         if reference in (one.id, one.task.id) or name == one.task.name:
@@ -82,23 +82,23 @@ def find_container(reference: str) -> Generator[Any, Any, Container]:
     return begun[0]
 
 
-def check_runs(one: Container, request: HttpRequest) -> None:
+def check_running(one: Container, request: HttpRequest) -> None:
     """Raise ``Refused`` unless the task is running."""
     if state_of(one) != "running":
-        word = "Container" if as_recorded(request.version) else "container"
+        word = "Container" if is_legacy_version(request.version) else "container"
         raise Refused(409, f"{word} {one.id} is not running")
 
 
-def _networks() -> Generator[Any, Any, Names]:
+def _network_names() -> Generator[Any, Any, Names]:
     """Return the names of networks by id; on a worker, only of its own networks."""
 
-    def question(reader: Reader, live: Live) -> dict[str, str]:
+    def question(reader: Reader, live: LiveState) -> dict[str, str]:
         return {network.id: network.spec.name for network in reader.networks()}
 
     try:
         names: Names = yield Read(question, stale=True)
     except SwarmError:
-        here: AttachedNetworks = yield Local("networks")
+        here: AttachedNetworks = yield LocalOperation("networks")
         return {network.id: network.spec.name for network in here.networks}
     return names
 
@@ -110,25 +110,25 @@ def list_containers(request: HttpRequest) -> Conversation:
     """List the running containers, or with ``all`` also those that have ended."""
     filters = filters_of(request, FILTERS)
     _check_filters(request, filters)
-    found: Containers = yield Local("containers")
-    networks = yield from _networks()
+    found: Containers = yield LocalOperation("containers")
+    networks = yield from _network_names()
     asked = {"status", "exited", "before", "since"}.intersection(filters)
     everything = is_true(request.param("all")) or bool(asked)
     chosen = [
         one
-        for one in _between(found.all, filters)
-        if (everything or state_of(one) == "running") and _is_wanted(one, filters, networks)
+        for one in _filter_by_position(found.all, filters)
+        if (everything or state_of(one) == "running") and _matches_filters(one, filters, networks)
     ]
     limit = request.param("limit")
     if limit.isascii() and limit.isdigit() and int(limit[:9]):
         chosen = chosen[: int(limit[:9])]
-    return answer([container_row(one, networks, found.now) for one in chosen])
+    return json_response([container_row(one, networks, found.now) for one in chosen])
 
 
 def _check_filters(request: HttpRequest, filters: Filters) -> None:
     """Refuse unknown values and malformed numbers in filters, with Go's messages."""
-    recorded = as_recorded(request.version)
-    invalid = "Invalid" if recorded else "invalid"
+    is_legacy = is_legacy_version(request.version)
+    invalid = "Invalid" if is_legacy else "invalid"
     for word in filters.get("status", ()):
         if word not in STATUSES:
             raise Refused(400, f"{invalid} filter 'status={word}'")
@@ -141,11 +141,13 @@ def _check_filters(request: HttpRequest, filters: Filters) -> None:
     for word in (*filters.get("exited", ()), request.param("limit") or "0"):
         if not _INTEGER.fullmatch(word):
             why = f'strconv.Atoi: parsing "{word}": invalid syntax'
-            raise Refused(500 if recorded else 400, why)
+            raise Refused(500 if is_legacy else 400, why)
     for name in ("publish", "expose"):
         for word in filters.get(name, ()):
             if not _PORTS.fullmatch(word):
-                raise Refused(500 if recorded else 400, f"error while looking up for {name} {word}")
+                raise Refused(
+                    500 if is_legacy else 400, f"error while looking up for {name} {word}"
+                )
 
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,18}")
@@ -155,29 +157,29 @@ _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/([a-z]+))?")
 def _has_port(ports: Iterable[tuple[int, Protocol]], wanted: str) -> bool:
     """Whether one of the ports is in ``first[-last][/protocol]``."""
     found = _PORTS.fullmatch(wanted)
-    assert found is not None  # checked
+    assert found is not None  # the filter was validated before
     first, last = int(found[1]), int(found[2] or found[1])
     protocol = found[3] or str(Protocol.TCP)
     return any(first <= number <= last and str(kind) == protocol for number, kind in ports)
 
 
-def _between(containers: Sequence[Container], filters: Filters) -> Sequence[Container]:
+def _filter_by_position(containers: Sequence[Container], filters: Filters) -> Sequence[Container]:
     """Apply the filters ``before`` and ``since`` to a list with the newest first."""
     for reference in filters.get("before", ()):
-        containers = containers[_place(containers, reference) + 1 :]
+        containers = containers[_index_of(containers, reference) + 1 :]
     for reference in filters.get("since", ()):
-        containers = containers[: _place(containers, reference)]
+        containers = containers[: _index_of(containers, reference)]
     return containers
 
 
-def _place(containers: Sequence[Container], reference: str) -> int:
+def _index_of(containers: Sequence[Container], reference: str) -> int:
     for place, one in enumerate(containers):
         if one.task.name == reference or one.id.startswith(reference):
             return place
     raise Refused(404, f"No such container: {reference}")
 
 
-_TESTS: Mapping[str, Callable[[Container, str], bool]] = {
+_FILTER_PREDICATES: Mapping[str, Callable[[Container, str], bool]] = {
     "id": lambda one, value: value in one.id,
     "name": lambda one, value: matches(value, one.task.name),
     "status": lambda one, value: value == state_of(one),
@@ -197,8 +199,8 @@ _TESTS: Mapping[str, Callable[[Container, str], bool]] = {
 }
 
 
-def _is_wanted(one: Container, filters: Filters, networks: Names) -> bool:
-    for name, test in _TESTS.items():
+def _matches_filters(one: Container, filters: Filters, networks: Names) -> bool:
+    for name, test in _FILTER_PREDICATES.items():
         if name in filters and not any(test(one, value) for value in filters[name]):
             return False
     attached = [network.network_id for network in one.task.networks]
@@ -221,9 +223,9 @@ def _mounts(one: Container) -> Sequence[Any]:
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     one = yield from find_container(reference)
-    networks = yield from _networks()
-    volumes: tuple[Volume, ...] = yield Local("volumes")
-    return answer(
+    networks = yield from _network_names()
+    volumes: tuple[Volume, ...] = yield LocalOperation("volumes")
+    return json_response(
         container_details(one, networks, {volume.name: volume.path for volume in volumes})
     )
 
@@ -261,15 +263,17 @@ def attach(request: HttpRequest, reference: str) -> Conversation:
 def top(request: HttpRequest, reference: str) -> Conversation:
     """List the processes of a container, like ``ps``."""
     one = yield from find_container(reference)
-    check_runs(one, request)
+    check_running(one, request)
     arguments = request.param("ps_args") or "-ef"
-    if own := OWN_TITLE.search(arguments):
+    if own := PID_TITLE_PATTERN.search(arguments):
         raise Refused(500, f'specifying "{own[0]}" is not allowed')
-    found: Processes = yield Local("processes", (one.task.id, arguments))
-    return answer({"Processes": [list(row) for row in found.rows], "Titles": list(found.titles)})
+    found: ProcessListing = yield LocalOperation("processes", (one.task.id, arguments))
+    return json_response(
+        {"Processes": [list(row) for row in found.rows], "Titles": list(found.titles)}
+    )
 
 
-OWN_TITLE = re.compile(r"\S*=\s*PID\S*")
+PID_TITLE_PATTERN = re.compile(r"\S*=\s*PID\S*")
 """Another column with the title PID would show the wrong processes."""
 
 
@@ -282,10 +286,10 @@ def usage(request: HttpRequest, reference: str) -> Conversation:
         raise Refused(400, "cannot have stream=true and one-shot=true")
     facts: HostInfo = yield HostOperation("facts")
     if state_of(one) != "running":
-        return answer(shown_usage(one, facts, None, None))
+        return json_response(show_usage(one, facts, None, None))
 
-    def encode(pair: tuple[Sample | None, Sample | None]) -> bytes:
-        return document(shown_usage(one, facts, *pair))
+    def encode(pair: tuple[UsageSample | None, UsageSample | None]) -> bytes:
+        return document(show_usage(one, facts, *pair))
 
     once = not is_stream
     return Streamed(WatchUsage(one.task.id, once, is_primed=once and not one_shot), encode)
@@ -296,16 +300,16 @@ def usage(request: HttpRequest, reference: str) -> Conversation:
 
 def kill(request: HttpRequest, reference: str) -> Conversation:
     """Send a signal to a container; by default, end it at once."""
-    recorded, signal = as_recorded(request.version), request.param("signal")
-    cannot = f"{'C' if recorded else 'c'}annot kill container: {reference}: "
+    is_legacy, signal = is_legacy_version(request.version), request.param("signal")
+    cannot = f"{'C' if is_legacy else 'c'}annot kill container: {reference}: "
     try:
         one = yield from find_container(reference)
-        check_runs(one, request)
-        yield Local("signal", (one.task.id, signal))
+        check_running(one, request)
+        yield LocalOperation("signal", (one.task.id, signal))
     except Refused as refused:
         raise Refused(refused.status, cannot + refused.message) from None
     except InvalidArgument as unknown:  # an unknown signal
-        text = f"Invalid signal: {signal}" if recorded else cannot + unknown.message
+        text = f"Invalid signal: {signal}" if is_legacy else cannot + unknown.message
         raise Refused(400, text) from None
     return Response(204)
 
@@ -317,7 +321,7 @@ def stop(request: HttpRequest, reference: str) -> Conversation:
         return Response(304)
     text = request.param("t")
     seconds = float(text) if text.isascii() and text.isdigit() and len(text) < 9 else None
-    yield Local("stop", (one.task.id, seconds))
+    yield LocalOperation("stop", (one.task.id, seconds))
     return Response(204)
 
 
@@ -329,28 +333,28 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
             409,
             f"You cannot remove a running container {one.id}. Stop the container before attempting "
             "removal or force remove"
-            if as_recorded(request.version)
+            if is_legacy_version(request.version)
             else f"cannot remove container {reference!r}: container is running: stop the container "
             "before removing or force remove",
         )
-    yield Local("remove", (one.task.id,))
+    yield LocalOperation("remove", (one.task.id,))
     return Response(204)
 
 
-def await_end(request: HttpRequest, reference: str) -> Conversation:
+def wait_for_exit(request: HttpRequest, reference: str) -> Conversation:
     """Wait for a container's end and return the exit code."""
     condition = request.param("condition")
-    if condition not in CONDITIONS and not as_recorded(request.version):
+    if condition not in CONDITIONS and not is_legacy_version(request.version):
         raise Refused(400, f'invalid condition: "{condition}"')
     one = yield from find_container(reference)
 
     def encode(code: int) -> bytes:
         return document({"StatusCode": code})
 
-    return Streamed(AwaitEnd(one.task.id), encode)
+    return Streamed(WaitForExit(one.task.id), encode)
 
 
-def refuse(request: HttpRequest, reference: str) -> Conversation:
+def refuse_operation(request: HttpRequest, reference: str) -> Conversation:
     """Refuse an operation that tasks do not support, unless the container does not exist."""
     yield from find_container(reference)
     why = HOST_FILES if request.path.endswith("/archive") else TASKS_ONLY
@@ -375,10 +379,10 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", "/containers/{id}/stats", usage),
     Route("POST", "/containers/{id}/kill", kill),
     Route("POST", "/containers/{id}/stop", stop),
-    Route("POST", "/containers/{id}/wait", await_end),
+    Route("POST", "/containers/{id}/wait", wait_for_exit),
     Route("DELETE", "/containers/{id}", remove),
     *(
-        Route(method, f"/containers/{{id}}/{verb}", refuse)
+        Route(method, f"/containers/{{id}}/{verb}", refuse_operation)
         for method, verb in (one.split() for one in NOT_FOR_TASKS)
     ),
 )

@@ -11,11 +11,11 @@ from urllib.parse import urlsplit
 
 from pyswarm.docker.api.bodies import EMPTY_BODY, STRING, Struct, decode
 from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.host_info import Described
+from pyswarm.docker.api.host_info import ImageDescriptor
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Route
 from pyswarm.docker.api.operations import LogIn, ResolveImage
-from pyswarm.docker.api.rendering import answer
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.rendering import json_response
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unauthenticated
 from pyswarm.model.images import ImageReference
 
@@ -25,19 +25,22 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
     try:
         ImageReference.parse(name)
     except InvalidArgument:
-        raise Refused(400, _why_no_reference(name)) from None
+        raise Refused(400, _reference_error(name)) from None
     try:
-        found: Described = yield ResolveImage(name, request.headers.get("x-registry-auth", ""))
+        found: ImageDescriptor = yield ResolveImage(
+            name, request.headers.get("x-registry-auth", "")
+        )
     except NotFound:
         raise Refused(404, "manifest unknown") from None
     except SwarmError as error:
-        raise Refused(500, error.message) from None  # as recorded, whatever the registry returned
+        # Docker answers this way, whatever the registry returned.
+        raise Refused(500, error.message) from None
     platforms = [{"architecture": one.architecture, "os": one.os} for one in found.platforms]
     descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size}
-    return answer({"Descriptor": descriptor, "Platforms": platforms})
+    return json_response({"Descriptor": descriptor, "Platforms": platforms})
 
 
-def _why_no_reference(name: str) -> str:
+def _reference_error(name: str) -> str:
     why = "invalid reference format"
     if name != name.lower() and " " not in name.lower().strip():
         return f"{why}: repository name must be lowercase"
@@ -57,7 +60,7 @@ CREDENTIALS = Struct(
     registrytoken=STRING,
 )
 SCHEME = re.compile(r"https?://")
-NOT_IN_A_HOST = re.compile(r"[\s\"<>\\^`{|}%@#]|[^ -~]")
+INVALID_HOST_CHARACTER = re.compile(r"[\s\"<>\\^`{|}%@#]|[^ -~]")
 
 
 def log_in(request: HttpRequest) -> Conversation:
@@ -68,17 +71,17 @@ def log_in(request: HttpRequest) -> Conversation:
     try:
         token: str = yield LogIn(server, auth)
     except Unauthenticated as error:
-        raise Refused(500 if as_recorded(request.version) else 401, error.message) from None
+        raise Refused(500 if is_legacy_version(request.version) else 401, error.message) from None
     except SwarmError as error:
         raise Refused(500, error.message) from None  # for any error of the registry
-    return answer({"IdentityToken": token, "Status": "Login Succeeded"})
+    return json_response({"IdentityToken": token, "Status": "Login Succeeded"})
 
 
 def _credentials(request: HttpRequest) -> dict[str, Any]:
     try:
         return decode(request, CREDENTIALS)
     except Refused as refused:
-        if not as_recorded(request.version):
+        if not is_legacy_version(request.version):
             raise
         text = "EOF" if refused.message == EMPTY_BODY else refused.message
         raise Refused(500, text) from None
@@ -88,7 +91,7 @@ def _server(address: str) -> str:
     """Return host and port of a registry's address, without scheme and path; "" for Docker Hub."""
     url = address if SCHEME.match(address) else f"https://{address}"
     host = SCHEME.sub("", url).partition("/")[0].partition("?")[0]
-    wrong = NOT_IN_A_HOST.search(host)
+    wrong = INVALID_HOST_CHARACTER.search(host)
     why = f"invalid character {json.dumps(wrong[0])} in host name" if wrong else ""
     try:
         urlsplit(f"//{host}").port  # noqa: B018 - raises ValueError for an invalid port

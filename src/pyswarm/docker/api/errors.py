@@ -48,10 +48,15 @@ _CODES: dict[str, tuple[int, str]] = {
 }
 """Code → HTTP status, and the name in the prefix of relayed errors."""
 
-_KINDS: dict[type[SwarmError], int] = {HostRefusal: 503, NotLocked: 409, InvalidDataPathPort: 500}
-"""Classes with another status than their code has; they never come from a manager."""
+_STATUS_BY_CLASS: dict[type[SwarmError], int] = {
+    HostRefusal: 503,
+    NotLocked: 409,
+    InvalidDataPathPort: 500,
+}
+"""The error classes whose status differs from that of their code. They never come from a
+manager."""
 
-_NAMED = {"FingerprintMismatch": 500, "InvalidJoinToken": 500, "InvalidPool": 500}
+_STATUS_BY_CLASS_NAME = {"FingerprintMismatch": 500, "InvalidJoinToken": 500, "InvalidPool": 500}
 """The same for classes in packages that the API does not import."""
 
 OUT_OF_SEQUENCE = "update out of sequence"
@@ -70,10 +75,10 @@ def answer_to(error: SwarmError, *, relayed: bool = False) -> Response:
 def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, str]:
     if isinstance(error, Refused):
         return error.status, error.message
-    for kind, status in _KINDS.items():
+    for kind, status in _STATUS_BY_CLASS.items():
         if isinstance(error, kind):
             return status, docker_wording(error.message)
-    if (named := _NAMED.get(type(error).__name__)) is not None:
+    if (named := _STATUS_BY_CLASS_NAME.get(type(error).__name__)) is not None:
         return named, error.message
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message

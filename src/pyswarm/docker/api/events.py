@@ -16,14 +16,14 @@ from typing import Any, TypeAlias
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, has_labels
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Streamed
-from pyswarm.docker.api.operations import Follow
+from pyswarm.docker.api.operations import FollowCommits
 from pyswarm.docker.api.rendering import document, nanoseconds
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.model import Node, Service
 from pyswarm.store import Change, Commit
 
 KINDS = ("node", "service", "network", "secret", "config")
-Changed: TypeAlias = Iterator[tuple[str, str, str]]
+AttributeChange: TypeAlias = Iterator[tuple[str, str, str]]
 """Attribute, old value and new value ("" for none)."""
 
 NAME_FILTERS = (*KINDS, "container", "image", "plugin", "volume", "daemon")
@@ -43,7 +43,7 @@ def events(request: HttpRequest) -> Conversation:
         since = 0.0
     wanted = filters_of(request, None)
     yield from ()
-    return Streamed(Follow(KINDS, since, until), partial(encode, wanted))
+    return Streamed(FollowCommits(KINDS, since, until), partial(encode, wanted))
 
 
 _TIME = re.compile(r"(\d{1,15})(?:\.(\d{1,9}))?")
@@ -56,7 +56,7 @@ def _time_of(request: HttpRequest, name: str) -> float | None:
         return None
     found = _TIME.fullmatch(text)
     if found is None:
-        status = 500 if as_recorded(request.version) else 400
+        status = 500 if is_legacy_version(request.version) else 400
         raise Refused(status, f'strconv.ParseInt: parsing "{text}": invalid syntax')
     return float(text)
 
@@ -71,7 +71,7 @@ def event_of(commit: Commit, change: Change) -> dict[str, Any]:
     action = "create" if change.old is None else "remove" if change.new is None else "update"
     shown = change.old if change.new is None else change.new
     attributes = {"name": _name(shown)}
-    if action == "update" and (differ := _DIFFER.get(change.kind)) is not None:
+    if action == "update" and (differ := _DIFF_FUNCTIONS.get(change.kind)) is not None:
         for name, old, new in differ(change.old, change.new):
             if old:
                 attributes[f"{name}.old"] = old
@@ -93,7 +93,7 @@ def _name(thing: Any) -> str:
     return str(thing.spec.name)
 
 
-def _service(old: Service, new: Service) -> Changed:
+def _service_changes(old: Service, new: Service) -> AttributeChange:
     if (before := _image(old)) != (after := _image(new)):
         yield "image", before, after
     if (count := _replicas(old)) != (wanted := _replicas(new)) and count and wanted:
@@ -118,7 +118,7 @@ def _update_state(service: Service) -> str:
     return "" if status is None else str(status.state)
 
 
-def _node(old: Node, new: Node) -> Changed:
+def _node_changes(old: Node, new: Node) -> AttributeChange:
     if old.spec.availability is not new.spec.availability:
         yield "availability", str(old.spec.availability), str(new.spec.availability)
     if old.role is not new.role:
@@ -127,7 +127,7 @@ def _node(old: Node, new: Node) -> Changed:
         yield "state", str(old.state), str(new.state)
 
 
-_DIFFER: Mapping[str, Any] = {"service": _service, "node": _node}
+_DIFF_FUNCTIONS: Mapping[str, Any] = {"service": _service_changes, "node": _node_changes}
 
 
 def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
@@ -142,11 +142,11 @@ def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
             return False
         if name == "label" and not has_labels(actor["Attributes"], values):
             return False
-        if name in NAME_FILTERS and not _is_about(actor, values):
+        if name in NAME_FILTERS and not _matches_actor(actor, values):
             return False
     return True
 
 
-def _is_about(actor: Mapping[str, Any], values: tuple[str, ...]) -> bool:
+def _matches_actor(actor: Mapping[str, Any], values: tuple[str, ...]) -> bool:
     names = (actor["ID"], actor["Attributes"].get("name", ""))
     return any(name.startswith(value) for name in names for value in values)

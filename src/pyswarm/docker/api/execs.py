@@ -12,13 +12,13 @@ from collections.abc import Generator
 from typing import Any
 
 from pyswarm.docker.api.bodies import BOOL, INT, STRING, List, Struct, decode
-from pyswarm.docker.api.containers import check_runs, find_container
+from pyswarm.docker.api.containers import check_running, find_container
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.local import Containers, Exec, ExecOutput
 from pyswarm.docker.api.logs import MULTIPLEXED, MULTIPLEXED_SINCE, RAW, STDERR, STDOUT
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route, Streamed
-from pyswarm.docker.api.operations import Local, RunExec
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.operations import LocalOperation, RunExec
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.model.engine import Command
 
 CREATE = Struct(
@@ -41,7 +41,8 @@ NO_COMMAND = "No exec command specified"
 PRIVILEGED = (
     "privileged: a command has the capabilities of the task it runs beside, and cannot get more"
 )
-SIDE_MAX = 65535  # the most rows or columns of a terminal, which the kernel stores in 16 bits
+# The most rows or columns of a terminal, which the kernel stores in 16 bits.
+TERMINAL_SIZE_MAX = 65535
 
 
 def create(request: HttpRequest, reference: str) -> Conversation:
@@ -49,7 +50,7 @@ def create(request: HttpRequest, reference: str) -> Conversation:
     if not body.get("Cmd"):
         raise Refused(400, NO_COMMAND)
     one = yield from find_container(reference)
-    check_runs(one, request)
+    check_running(one, request)
     if body.get("Privileged"):
         raise Refused(501, PRIVILEGED)
     command = Command(
@@ -64,26 +65,26 @@ def create(request: HttpRequest, reference: str) -> Conversation:
         stderr=body.get("AttachStderr", False),
         detach_keys=body.get("DetachKeys", ""),
     )
-    id = yield Local("create_exec", (one.task.id, one.id, command))
-    return answer({"Id": id}, 201)
+    id = yield LocalOperation("create_exec", (one.task.id, one.id, command))
+    return json_response({"Id": id}, 201)
 
 
 def start(request: HttpRequest, id: str) -> Conversation:
     """Start a command and connect its streams, unless it is detached."""
     body = decode(request, START)
-    one = yield from _usable(request, id)
+    one = yield from _find_runnable(request, id)
     if one.exit_code is not None:
         raise Refused(409, f"Error: Exec command {id} has already run")
-    if one.has_begun:
+    if one.has_started:
         raise Refused(409, f"Error: Exec command {id} is already running")
     if body.get("Detach"):
-        yield Local("start_exec", (one.id,))
+        yield LocalOperation("start_exec", (one.id,))
         return Response(200)
     tty = body.get("Tty", False)
     framed = not tty and request.version >= MULTIPLEXED_SINCE
     return Streamed(
         RunExec(one.id, _size(body)),
-        _raw if tty else _framed,
+        _encode_raw if tty else _encode_frame,
         content_type=MULTIPLEXED if framed else RAW,
         takes_over=True,
     )
@@ -93,7 +94,7 @@ def inspect(request: HttpRequest, id: str) -> Conversation:
     """Describe a command, with its exit code once it has ended."""
     one = yield from _find(id)
     command = one.command
-    return answer(
+    return json_response(
         {
             "ID": one.id,
             "Running": one.is_running,
@@ -118,51 +119,51 @@ def inspect(request: HttpRequest, id: str) -> Conversation:
 
 def resize(request: HttpRequest, id: str) -> Conversation:
     """Set the size of a command's terminal."""
-    rows, columns = (_side(request, name) for name in ("h", "w"))
-    one = yield from _usable(request, id)
+    rows, columns = (_parse_dimension(request, name) for name in ("h", "w"))
+    one = yield from _find_runnable(request, id)
     if not one.is_running:
         raise Refused(409, f"exec process {id} is not running")
-    yield Local("resize_exec", (one.id, rows, columns))
+    yield LocalOperation("resize_exec", (one.id, rows, columns))
     return Response(200)
 
 
 def _find(id: str) -> Generator[Any, Any, Exec]:
-    one: Exec | None = yield Local("exec", (id,))
+    one: Exec | None = yield LocalOperation("exec", (id,))
     if one is None:
         raise Refused(404, f"No such exec instance: {id}")
     return one
 
 
-def _usable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
+def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
     known = yield from _find(id)
-    here: Containers = yield Local("containers")
+    here: Containers = yield LocalOperation("containers")
     container = next((one for one in here.all if one.task.id == known.task_id), None)
     if container is None:
         raise Refused(404, f"No such container: {id}")
-    check_runs(container, request)
+    check_running(container, request)
     return (yield from _find(id))
 
 
 def _size(body: dict[str, Any]) -> tuple[int, int]:
     size = body.get("ConsoleSize") or (0, 0)
-    if len(size) != 2 or not all(0 <= (side or 0) <= SIDE_MAX for side in size):
+    if len(size) != 2 or not all(0 <= (side or 0) <= TERMINAL_SIZE_MAX for side in size):
         raise Refused(400, "invalid ConsoleSize: expected rows and columns")
     return size[0] or 0, size[1] or 0
 
 
-def _side(request: HttpRequest, name: str) -> int:
+def _parse_dimension(request: HttpRequest, name: str) -> int:
     text = request.param(name)
-    if not (text.isascii() and text.isdigit() and len(text) < 9 and int(text) <= SIDE_MAX):
+    if not (text.isascii() and text.isdigit() and len(text) < 9 and int(text) <= TERMINAL_SIZE_MAX):
         raise Refused(400, f'strconv.ParseUint: parsing "{text}": invalid syntax')
     return int(text)
 
 
-def _raw(output: ExecOutput) -> bytes:
+def _encode_raw(output: ExecOutput) -> bytes:
     return output.data
 
 
-def _framed(output: ExecOutput) -> bytes:
+def _encode_frame(output: ExecOutput) -> bytes:
     head = STDERR if output.stream == "stderr" else STDOUT
     return head + len(output.data).to_bytes(4, "big") + output.data
 

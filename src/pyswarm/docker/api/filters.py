@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from pyswarm.docker.api import gojson
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.messages import HttpRequest
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.versions import is_legacy_version
 
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
@@ -30,33 +30,33 @@ def filters_of(
     text = request.param("filters")
     if not text:
         return {}
-    recorded = as_recorded(request.version)
+    is_legacy = is_legacy_version(request.version)
     try:
-        found = _values(gojson.parse_whole(text.encode("utf-8", "replace")))
+        found = _parse_filters(gojson.parse_whole(text.encode("utf-8", "replace")))
     except gojson.BadJson as problem:
         raise (
-            Refused(malformed, str(problem)) if recorded else Refused(400, "invalid filter")
+            Refused(malformed, str(problem)) if is_legacy else Refused(400, "invalid filter")
         ) from None
     for name in found:
         if accepted is not None and name not in accepted:
-            raise Refused(400, f"{'Invalid' if recorded else 'invalid'} filter '{name}'")
+            raise Refused(400, f"{'Invalid' if is_legacy else 'invalid'} filter '{name}'")
     return found
 
 
-def _values(value: Any) -> dict[str, tuple[str, ...]]:
+def _parse_filters(value: Any) -> dict[str, tuple[str, ...]]:
     """Parse the filters in either form; all of a request must have the same one."""
     if value is None:
         return {}
     if isinstance(value, dict):
         with suppress(TypeError):
-            return {name: _listed(one) for name, one in value.items()}
-    problem = _why_no_flags(value)
+            return {name: _parse_string_list(one) for name, one in value.items()}
+    problem = _flag_map_error(value)
     if problem:
         raise gojson.BadJson(f"json: cannot unmarshal {problem}")
     return {name: tuple(one or ()) for name, one in value.items()}
 
 
-def _listed(value: Any) -> tuple[str, ...]:
+def _parse_string_list(value: Any) -> tuple[str, ...]:
     """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of strings."""
     if value is None:
         return ()
@@ -65,21 +65,21 @@ def _listed(value: Any) -> tuple[str, ...]:
     return tuple(one or "" for one in value)
 
 
-def _why_no_flags(value: Any) -> str:
+def _flag_map_error(value: Any) -> str:
     """Return Go's first error unless ``value`` has the form ``{"name": {"a": true}}``; else ""."""
     if not isinstance(value, dict):
-        return _not_a("map[string]map[string]bool", value)
+        return _type_error("map[string]map[string]bool", value)
     for one in value.values():
         if one is not None and not isinstance(one, dict):
-            return _not_a("map[string]bool", one)
+            return _type_error("map[string]bool", one)
         for flag in (one or {}).values():
             if not isinstance(flag, bool | None):
-                return _not_a("bool", flag)
+                return _type_error("bool", flag)
     return ""
 
 
-def _not_a(go: str, value: Any) -> str:
-    return f"{gojson.kind_of(value)} into Go value of type {go}"
+def _type_error(go_name: str, value: Any) -> str:
+    return f"{gojson.kind_of(value)} into Go value of type {go_name}"
 
 
 def has_labels(labels: Mapping[str, str], wanted: Sequence[str]) -> bool:

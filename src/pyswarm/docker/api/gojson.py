@@ -39,7 +39,7 @@ def kind_of(value: Any) -> str:
     return "null"
 
 
-def wrong_base64_at(text: str) -> int:
+def base64_error_position(text: str) -> int:
     """Return the position at which Go's decoder fails in malformed base64, without line ends."""
     found = re.match(r"[A-Za-z0-9+/]*", text)
     good = found.end() if found is not None else 0
@@ -80,9 +80,9 @@ def parse(data: bytes) -> tuple[Any, int]:
     try:
         value, end = _decoder.raw_decode(text, start)
     except ValueError:
-        raise BadJson(_words(text)) from None
+        raise BadJson(_error_message(text)) from None
     if "\\u" in text:
-        value = _cleaned(value)
+        value = _replace_surrogates(value)
     rest = text[end:].lstrip(" \t\r\n")
     return value, len(data) - len(rest.encode()) if rest else len(data)
 
@@ -97,7 +97,9 @@ def parse_whole(data: bytes) -> Any:
             raise BadJson("unexpected end of JSON input") from None
         raise
     if end < len(data):
-        raise BadJson(_wrong(data[end:].decode("utf-8", "replace")[0], "after top-level value"))
+        raise BadJson(
+            _invalid_character(data[end:].decode("utf-8", "replace")[0], "after top-level value")
+        )
     return value
 
 
@@ -109,14 +111,16 @@ def _check_depth(text: str) -> None:
         raise BadJson("exceeded max depth")
 
 
-def _cleaned(value: Any) -> Any:
+def _replace_surrogates(value: Any) -> Any:
     match value:
         case str():
             return _SURROGATE.sub("\ufffd", value)
         case list():
-            return [_cleaned(one) for one in value]
+            return [_replace_surrogates(one) for one in value]
         case dict():
-            return {_cleaned(key): _cleaned(one) for key, one in value.items()}
+            return {
+                _replace_surrogates(key): _replace_surrogates(one) for key, one in value.items()
+            }
     return value
 
 
@@ -135,7 +139,7 @@ class _GoError(Exception):
     pass
 
 
-def _wrong(char: str, where: str) -> str:
+def _invalid_character(char: str, where: str) -> str:
     shown = {"'": "\\'", '"': '"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}.get(char)
     if shown is None and char > "\x7f":  # Go looks at bytes, and shows each as a character
         char = chr(char.encode()[0])
@@ -144,7 +148,7 @@ def _wrong(char: str, where: str) -> str:
     return f"invalid character '{shown}' {where}"
 
 
-def _words(text: str) -> str:
+def _error_message(text: str) -> str:
     """Return Go's message for input that is not JSON."""
     try:
         _Reader(text).value()
@@ -158,17 +162,17 @@ class _Reader:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
+        self._position = 0
 
     def _fail(self, where: str) -> NoReturn:
-        if self._at >= len(self._text):
+        if self._position >= len(self._text):
             raise _GoError(_EOF)
-        raise _GoError(_wrong(self._text[self._at], where))
+        raise _GoError(_invalid_character(self._text[self._position], where))
 
     def _peek(self) -> str:
-        found = _BLANK.match(self._text, self._at)
-        self._at = found.end() if found is not None else self._at
-        return self._text[self._at : self._at + 1]
+        found = _BLANK.match(self._text, self._position)
+        self._position = found.end() if found is not None else self._position
+        return self._text[self._position : self._position + 1]
 
     def value(self) -> None:
         """Read a value. Its depth was checked before."""
@@ -191,9 +195,9 @@ class _Reader:
                 self._fail("looking for beginning of value")
 
     def _object(self) -> None:
-        self._at += 1
+        self._position += 1
         if self._peek() == "}":
-            self._at += 1
+            self._position += 1
             return
         while True:
             if self._peek() != '"':
@@ -201,66 +205,66 @@ class _Reader:
             self._string()
             if self._peek() != ":":
                 self._fail("after object key")
-            self._at += 1
+            self._position += 1
             self.value()
-            if not self._goes_on("}", "after object key:value pair"):
+            if not self._has_next_item("}", "after object key:value pair"):
                 return
 
     def _list(self) -> None:
-        self._at += 1
+        self._position += 1
         if self._peek() == "]":
-            self._at += 1
+            self._position += 1
             return
         while True:
             self.value()
-            if not self._goes_on("]", "after array element"):
+            if not self._has_next_item("]", "after array element"):
                 return
 
-    def _goes_on(self, end: str, where: str) -> bool:
+    def _has_next_item(self, end: str, where: str) -> bool:
         char = self._peek()
         if char not in (",", end) or not char:
             self._fail(where)
-        self._at += 1
+        self._position += 1
         return char == ","
 
     def _string(self) -> None:
-        found = _STRING.match(self._text, self._at)
+        found = _STRING.match(self._text, self._position)
         assert found is not None
-        self._at = found.end()
-        if self._text[self._at : self._at + 1] == '"':
-            self._at += 1
+        self._position = found.end()
+        if self._text[self._position : self._position + 1] == '"':
+            self._position += 1
             return
-        if self._text[self._at : self._at + 1] != "\\":
+        if self._text[self._position : self._position + 1] != "\\":
             self._fail("in string literal")
-        self._at += 1
-        if self._text[self._at : self._at + 1] != "u":
+        self._position += 1
+        if self._text[self._position : self._position + 1] != "u":
             self._fail("in string escape code")
-        self._at += 1
-        while self._text[self._at : self._at + 1] in tuple("0123456789abcdefABCDEF"):
-            self._at += 1
+        self._position += 1
+        while self._text[self._position : self._position + 1] in tuple("0123456789abcdefABCDEF"):
+            self._position += 1
         self._fail("in \\u hexadecimal character escape")
 
     def _literal(self, word: str) -> None:
         for place, char in enumerate(word):
-            if self._text[self._at : self._at + 1] != char:
+            if self._text[self._position : self._position + 1] != char:
                 expected = f" (expecting '{char}')" if place else ""
                 self._fail(f"in literal {word}{expected}")
-            self._at += 1
+            self._position += 1
 
     def _number(self) -> None:
-        found = _NUMBER.match(self._text, self._at)
+        found = _NUMBER.match(self._text, self._position)
         if found is None:
-            self._at += 1
+            self._position += 1
             self._fail("in numeric literal")
-        self._at = found.end()
+        self._position = found.end()
         if len(found[0]) > DIGITS_MAX:
             raise _GoError("number literal too long")
-        char = self._text[self._at : self._at + 1]
+        char = self._text[self._position : self._position + 1]
         if char == "." and "." not in found[0] and not found[0].lower().count("e"):
-            self._at += 1
+            self._position += 1
             self._fail("after decimal point in numeric literal")
         if char in ("e", "E") and not found[0].lower().count("e"):
-            self._at += 1
-            if self._text[self._at : self._at + 1] in ("+", "-"):
-                self._at += 1
+            self._position += 1
+            if self._text[self._position : self._position + 1] in ("+", "-"):
+                self._position += 1
             self._fail("in exponent of numeric literal")

@@ -42,7 +42,7 @@ class HostInfo:
 
 
 @attrs.frozen
-class Described:
+class ImageDescriptor:
     """An image in a registry; ``size`` is that of its manifest in bytes."""
 
     media_type: str

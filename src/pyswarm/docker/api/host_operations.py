@@ -55,7 +55,7 @@ LEAVING_LOCKED = (
 DATA_PATH_PORTS = (1024, 49151)  # the ports that Docker allows for the data path
 
 
-def own_wording(message: str) -> str:
+def pyswarm_wording(message: str) -> str:
     """Return one of Docker's messages with pyswarm's commands, since users may not have Docker."""
     return message.replace('"docker swarm', '"pyswarm swarm').replace(
         '"docker info"', '"pyswarm status"'
@@ -63,12 +63,12 @@ def own_wording(message: str) -> str:
 
 
 _DOCKER_WORDING = {
-    own_wording(one): one for one in (NEVER_JOINED, LOCKED, ALREADY_IN_SWARM, JOIN_TIMEOUT)
+    pyswarm_wording(one): one for one in (NEVER_JOINED, LOCKED, ALREADY_IN_SWARM, JOIN_TIMEOUT)
 }
 
 
 def docker_wording(message: str) -> str:
-    """Undo :func:`own_wording`, for clients of the Engine API."""
+    """Undo :func:`pyswarm_wording`, for clients of the Engine API."""
     return _DOCKER_WORDING.get(message, message)
 
 
@@ -104,7 +104,7 @@ class SwarmLocked(HostRefusal, Locked):
 
     def __init__(self) -> None:
         super().__init__(
-            own_wording(LOCKED), hint="unlock it with the swarm's unlock key: SWMKEY-1-…"
+            pyswarm_wording(LOCKED), hint="unlock it with the swarm's unlock key: SWMKEY-1-…"
         )
 
 
@@ -120,14 +120,14 @@ class CertificatesExpired(HostRefusal, FailedPrecondition):
 
 
 class AlreadyInSwarm(HostRefusal, FailedPrecondition):
-    """init or join, but this node is already in a swarm."""
+    """``init`` or ``join`` was called on a node that is already in a swarm."""
 
     def __init__(self) -> None:
-        super().__init__(own_wording(ALREADY_IN_SWARM))
+        super().__init__(pyswarm_wording(ALREADY_IN_SWARM))
 
 
 class NotInSwarm(HostRefusal, FailedPrecondition):
-    """leave or unlock, but this node is in no swarm."""
+    """``leave`` or ``unlock`` was called on a node that is not in a swarm."""
 
     def __init__(self) -> None:
         super().__init__(NOT_IN_SWARM)
@@ -137,7 +137,7 @@ class JoinContinues(HostRefusal, Unavailable):
     """Joining takes longer than the caller waits, and continues in the background."""
 
     def __init__(self) -> None:
-        super().__init__(own_wording(JOIN_TIMEOUT), outcome="unknown")
+        super().__init__(pyswarm_wording(JOIN_TIMEOUT), outcome="unknown")
 
 
 class LeaveRefused(HostRefusal, FailedPrecondition):
@@ -163,7 +163,7 @@ class WrongKey(Unauthenticated):
 
 
 class NotLocked(FailedPrecondition):
-    """unlock, but the manager is not locked (409)."""
+    """``unlock`` was called on a manager that is not locked (409)."""
 
     def __init__(self) -> None:
         super().__init__("swarm is not locked")
@@ -180,7 +180,7 @@ class InitSwarm:
     advertise_addr: str = ""
     data_path_addr: str = ""
     data_path_port: int = 0
-    """0: the default, 4789."""
+    """The default, 4789, is selected by 0."""
     default_addr_pools: tuple[str, ...] = ("10.0.0.0/8",)
     subnet_size: int = 24
     force_new_cluster: bool = False

@@ -14,9 +14,9 @@ from pyswarm.docker.api.container_view import image_id
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import filters_of
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import Local
-from pyswarm.docker.api.rendering import ZERO_TIME, answer, document
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.operations import LocalOperation
+from pyswarm.docker.api.rendering import ZERO_TIME, document, json_response
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
@@ -27,7 +27,7 @@ ID = "sha256:"
 
 def images() -> Generator[Any, Any, Mapping[str, Image]]:
     """Return the executor's images by full name: ``busybox:latest``."""
-    found: Mapping[str, Image] = yield Local("images")
+    found: Mapping[str, Image] = yield LocalOperation("images")
     return {with_tag(name): image for name, image in found.items()}
 
 
@@ -62,12 +62,12 @@ def list_images(request: HttpRequest) -> Conversation:
     chosen = [
         name
         for name in sorted(found)
-        if not wanted or any(_is_like(name, pattern) for pattern in wanted)
+        if not wanted or any(_matches_pattern(name, pattern) for pattern in wanted)
     ]
-    return answer([image_row(name) for name in chosen])
+    return json_response([image_row(name) for name in chosen])
 
 
-def _is_like(name: str, pattern: str) -> bool:
+def _matches_pattern(name: str, pattern: str) -> bool:
     return fnmatchcase(name, pattern) or fnmatchcase(name.rpartition(":")[0], pattern)
 
 
@@ -89,7 +89,7 @@ def image_row(name: str) -> dict[str, Any]:
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one image, with the defaults for its tasks."""
-    problem = f"no such image: {reference}: " if as_recorded(request.version) else ""
+    problem = f"no such image: {reference}: " if is_legacy_version(request.version) else ""
     name, image = yield from _find(reference, problem)
     config = {
         "User": image.user,
@@ -100,7 +100,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
         "Labels": None,
         **({"StopSignal": image.stop_signal} if image.stop_signal else {}),
     }
-    return answer(
+    return json_response(
         {
             "Id": image_id(name),
             "RepoTags": [name],
@@ -125,7 +125,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 def history(request: HttpRequest, reference: str) -> Conversation:
     """Describe the history of an image, which is empty."""
     yield from _find(reference)
-    return answer([])
+    return json_response([])
 
 
 def pull(request: HttpRequest) -> Conversation:
@@ -140,7 +140,7 @@ def pull(request: HttpRequest) -> Conversation:
         if refused.status != 404:
             raise
         wanted = ImageReference.parse(reference)
-        raise Refused(404, _denied(wanted.familiar_name)) from None
+        raise Refused(404, _pull_denied_message(wanted.familiar_name)) from None
     wanted = ImageReference.parse(shown)
     steps = [
         {"status": f"Pulling from {wanted.path}", "id": wanted.tag or wanted.digest},
@@ -150,7 +150,7 @@ def pull(request: HttpRequest) -> Conversation:
     return Response(200, b"".join(document(step) for step in steps))
 
 
-def _denied(name: str) -> str:
+def _pull_denied_message(name: str) -> str:
     return (
         f"pull access denied for {name}, repository does not exist or may require 'docker login': "
         "denied: requested access to the resource is denied"

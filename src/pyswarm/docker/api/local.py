@@ -74,13 +74,13 @@ class Exec:
     task_id: str
     container_id: str
     command: Command
-    has_begun: bool = False
+    has_started: bool = False
     exit_code: int | None = None
     pid: int = 0
 
     @property
     def is_running(self) -> bool:
-        return self.has_begun and self.exit_code is None
+        return self.has_started and self.exit_code is None
 
 
 @attrs.frozen
@@ -93,7 +93,7 @@ class ExecOutput:
 
 
 @attrs.frozen(kw_only=True)
-class Sample:
+class UsageSample:
     """The CPU seconds that a task and its host had used at some moment, since each started."""
 
     at: float
@@ -106,7 +106,7 @@ class Sample:
 
 
 @attrs.frozen
-class Processes:
+class ProcessListing:
     """A table of processes, as ``ps`` prints it."""
 
     titles: tuple[str, ...]

@@ -22,8 +22,8 @@ from pyswarm.docker.api.local import ContainerLogOptions
 from pyswarm.docker.api.lookup import lookup_query
 from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Route, Streamed
 from pyswarm.docker.api.operations import LogsMissing, Read, ReadLogs
-from pyswarm.docker.api.rendering import log_time_text
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.rendering import format_log_time
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import NotFound
 from pyswarm.model import Task, TaskSpec
 from pyswarm.store import Reader
@@ -43,26 +43,26 @@ def check_streams(request: HttpRequest) -> None:
     """Refuse a request for neither stdout nor stderr; Docker checks this before anything else."""
     if is_true(request.param("stdout")) or is_true(request.param("stderr")):
         return
-    if as_recorded(request.version):
+    if is_legacy_version(request.version):
         raise Refused(500, "Bad parameters: you must choose at least one stream")
     raise Refused(400, "must specify at least one of 'stdout' or 'stderr'")
 
 
-def log_options(request: HttpRequest, *, may_end: bool = True) -> ContainerLogOptions:
-    """Parse which lines to read. Raises ``Refused`` for a malformed value. ``may_end``: whether
-    ``until`` is supported, which is true for containers only."""
-    until = request.param("until") if may_end else ""
+def log_options(request: HttpRequest, *, supports_until: bool = True) -> ContainerLogOptions:
+    """Parse which lines to read. Raises ``Refused`` for a malformed value. Only the logs of
+    containers support the parameter ``until``."""
+    until = request.param("until") if supports_until else ""
     return ContainerLogOptions(
         stdout=is_true(request.param("stdout")),
         stderr=is_true(request.param("stderr")),
         follow=is_true(request.param("follow")),
-        tail=_tail(request.param("tail")),
-        since=_moment(request, "since"),
-        until=_moment(request, "until") if until else None,
+        tail=_parse_tail(request.param("tail")),
+        since=_parse_time(request, "since"),
+        until=_parse_time(request, "until") if until else None,
     )
 
 
-def _tail(text: str) -> int | None:
+def _parse_tail(text: str) -> int | None:
     if text in ("", "all"):
         return None
     digits = text[1:] if text[0] in "+-" else text
@@ -73,7 +73,7 @@ def _tail(text: str) -> int | None:
     return int(digits)
 
 
-def _moment(request: HttpRequest, name: str) -> float:
+def _parse_time(request: HttpRequest, name: str) -> float:
     """Parse seconds since the epoch, which may have a fraction."""
     text = request.param(name)
     if not text:
@@ -85,7 +85,7 @@ def _moment(request: HttpRequest, name: str) -> float:
     except InvalidOperation:
         pass
     why = f'strconv.ParseInt: parsing "{text}": invalid syntax'
-    if as_recorded(request.version):
+    if is_legacy_version(request.version):
         raise Refused(500, f"could not parse {name} timestamp: {why}")
     raise Refused(400, f'invalid value for "{name}": {why}')
 
@@ -96,7 +96,7 @@ def _moment(request: HttpRequest, name: str) -> float:
 def log_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     """Stream the lines of ``source``: in frames, or raw if they come from a terminal."""
     stamped = is_true(request.param("timestamps"))
-    details = _from if is_true(request.param("details")) else None
+    details = _source_details if is_true(request.param("details")) else None
     framed = not tty and request.version >= MULTIPLEXED_SINCE
     return Streamed(
         source,
@@ -123,28 +123,32 @@ def encoder(
 
     def encode(line: Any) -> bytes:
         if isinstance(line, LogsMissing):
-            return _framed(SYSTEM, _missing(line)) if framed else _missing(line)
+            return (
+                _frame(SYSTEM, _missing_lines_message(line))
+                if framed
+                else _missing_lines_message(line)
+            )
         text: bytes = line.data + b"\n"
         if details is not None:
             text = details(line).encode() + b" " + text
         if timestamps:
-            text = log_time_text(line.time).encode() + b" " + text
+            text = format_log_time(line.time).encode() + b" " + text
         if not framed:
             return text
-        return _framed(STDERR if line.stream == "stderr" else STDOUT, text)
+        return _frame(STDERR if line.stream == "stderr" else STDOUT, text)
 
     return encode
 
 
-def _framed(head: bytes, text: bytes) -> bytes:
+def _frame(head: bytes, text: bytes) -> bytes:
     return head + len(text).to_bytes(4, "big") + text
 
 
-def _missing(end: LogsMissing) -> bytes:
-    return f"Error grabbing logs: rpc error: code = Unknown desc = {end.why}\n".encode()
+def _missing_lines_message(end: LogsMissing) -> bytes:
+    return f"Error grabbing logs: rpc error: code = Unknown desc = {end.reason}\n".encode()
 
 
-def _from(line: Any) -> str:
+def _source_details(line: Any) -> str:
     """Describe the source of a line; "" for a container's own log."""
     if not hasattr(line, "service_id"):
         return ""
@@ -157,7 +161,7 @@ def _from(line: Any) -> str:
 # -- handlers
 
 
-def of_service(request: HttpRequest, reference: str) -> Conversation:
+def service_logs(request: HttpRequest, reference: str) -> Conversation:
     """Stream the lines of a service's tasks; with ``follow`` also those of new tasks."""
 
     def tasks(reader: Reader, id: str) -> Iterable[Task]:
@@ -165,33 +169,33 @@ def of_service(request: HttpRequest, reference: str) -> Conversation:
             raise NotFound(f"service {id} not found")
         return reader.tasks_of_service(id)
 
-    return (yield from _of("service", request, reference, tasks))
+    return (yield from _stream_logs("service", request, reference, tasks))
 
 
-def of_task(request: HttpRequest, reference: str) -> Conversation:
+def task_logs(request: HttpRequest, reference: str) -> Conversation:
     """Stream the lines of one task; with ``follow`` until it has ended."""
 
     def tasks(reader: Reader, id: str) -> Iterable[Task]:
         return filter(None, (reader.task(id),))
 
-    return (yield from _of("task", request, reference, tasks))
+    return (yield from _stream_logs("task", request, reference, tasks))
 
 
-def _of(
+def _stream_logs(
     kind: str, request: HttpRequest, reference: str, tasks: Callable[[Reader, str], Iterable[Task]]
 ) -> Conversation:
     check_streams(request)
-    whose: Any = yield Read(lookup_query(kind, reference))
-    spec: TaskSpec = whose.spec.task if kind == "service" else whose.spec
+    subject: Any = yield Read(lookup_query(kind, reference))
+    spec: TaskSpec = subject.spec.task if kind == "service" else subject.spec
     source = ReadLogs(
-        tasks=lambda reader: tasks(reader, whose.id),
-        task_id="" if kind == "service" else whose.id,
-        options=log_options(request, may_end=False),
+        tasks=lambda reader: tasks(reader, subject.id),
+        task_id="" if kind == "service" else subject.id,
+        options=log_options(request, supports_until=False),
     )
     return log_response(request, source, tty=spec.container is not None and spec.container.tty)
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("GET", "/services/{id}/logs", of_service),
-    Route("GET", "/tasks/{id}/logs", of_task),
+    Route("GET", "/services/{id}/logs", service_logs),
+    Route("GET", "/tasks/{id}/logs", task_logs),
 )

@@ -12,14 +12,14 @@ from typing import Any
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, strict_bool
 from pyswarm.docker.api.messages import HttpRequest
-from pyswarm.docker.api.operations import Live
+from pyswarm.docker.api.operations import LiveState
 from pyswarm.store import Reader
 
-ANY_CASE = ("secret", "config")
+CASE_INSENSITIVE_KINDS = ("secret", "config")
 """Kinds whose names ignore case, as in Docker; other names must match exactly."""
 
 
-def find(reader: Reader, live: Live, kind: str, reference: str) -> Any:
+def find(reader: Reader, live: LiveState, kind: str, reference: str) -> Any:
     """Find the object. Raises ``Refused``: 404 if there is none, 400 if the prefix is ambiguous."""
     found = reader.get(kind, reference)
     matches = [found] if found is not None else _by_name(reader, kind, reference)
@@ -41,28 +41,28 @@ def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
         task = reader.task(name.rpartition(".")[2])
         return [task] if task is not None and task.name == name else []
     found = reader.by_name(kind, name)
-    if found is None or (found.spec.name != name and kind not in ANY_CASE):
+    if found is None or (found.spec.name != name and kind not in CASE_INSENSITIVE_KINDS):
         return []
     return [found]
 
 
-def lookup_query(kind: str, reference: str) -> Callable[[Reader, Live], Any]:
+def lookup_query(kind: str, reference: str) -> Callable[[Reader, LiveState], Any]:
     """Create the query for one stored object."""
     return lambda reader, live: find(reader, live, kind, reference)
 
 
-def in_order(objects: Iterable[Any]) -> list[Any]:
+def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
     """Sort objects by id, as Docker does."""
     return sorted(objects, key=lambda one: one.id)
 
 
-def begins(values: Sequence[str], text: str) -> bool:
+def matches_prefix(values: Sequence[str], text: str) -> bool:
     """Whether ``text`` begins with one of the filter's values, or the filter has none."""
     return not values or any(text.startswith(value) for value in values)
 
 
 def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
-    """Whether all of these hold: ``key``, ``key=`` (any value) or ``key=value``."""
+    """Whether the labels match every filter: ``key``, ``key=`` (any value) or ``key=value``."""
     for one in values:
         key, _, value = one.partition("=")
         if key not in labels or (value and labels[key] != value):
@@ -70,16 +70,16 @@ def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
     return True
 
 
-def common(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:
+def matches_common_filters(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:
     """Apply the filters ``id`` and ``name`` (by prefix) and ``label``."""
     return (
-        begins(filters.get("id", ()), id)
-        and begins(filters.get("name", ()), name)
+        matches_prefix(filters.get("id", ()), id)
+        and matches_prefix(filters.get("name", ()), name)
         and labels_match(filters.get("label", ()), labels)
     )
 
 
-def flag(request: HttpRequest, name: str) -> bool:
+def parse_flag(request: HttpRequest, name: str) -> bool:
     """Parse a boolean parameter like Go; False if it is missing. Raises ``Refused``."""
     text = request.param(name)
     if not text:

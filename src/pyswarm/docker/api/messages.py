@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from pyswarm.machine import frozen
 
 ApiVersion: TypeAlias = tuple[int, int]
-"""``(1, 41)``."""
+"""An API version, such as ``(1, 41)``."""
 
 
 @frozen

@@ -15,7 +15,7 @@ from pyswarm.docker.api.convert import show_network
 from pyswarm.docker.api.convert.parts import host_of
 from pyswarm.docker.api.local import container_id
 from pyswarm.docker.api.messages import ApiVersion
-from pyswarm.docker.api.operations import Live
+from pyswarm.docker.api.operations import LiveState
 from pyswarm.model import Network, Node, Service, Task, TaskState
 from pyswarm.model.validate import is_ip_address
 from pyswarm.store import Reader
@@ -24,25 +24,25 @@ PEER_DIGITS = 12
 LB_INDEX = 256  # the first firewall mark that Docker's load balancer gives a service on a node
 
 
-def show_network_here(
-    network: Network, reader: Reader, live: Live, version: ApiVersion, verbose: bool
+def show_network_on_manager(
+    network: Network, reader: Reader, live: LiveState, version: ApiVersion, verbose: bool
 ) -> dict[str, Any]:
     """Return a network in Engine JSON, with this manager's tasks, the peers and the services."""
     node = reader.node(live.node_id)
-    if node is None or not is_on(network, node):
+    if node is None or not is_attached(network, node):
         return show_network(network, version)
-    shown = show_to_worker(network, node, reader.tasks_of_node(node.id), version)
+    shown = show_network_on_worker(network, node, reader.tasks_of_node(node.id), version)
     shown["Peers"] = [
         {"Name": _digest(one.id)[:PEER_DIGITS], "IP": _ip_of(one)}
         for one in reader.nodes()
-        if is_on(network, one)
+        if is_attached(network, one)
     ]
     if verbose:
         shown["Services"] = _services(network, reader)
     return shown
 
 
-def show_to_worker(
+def show_network_on_worker(
     network: Network, node: Node, tasks: Iterable[Task], version: ApiVersion
 ) -> dict[str, Any]:
     """Return a network in Engine JSON, with this worker's own ``tasks``."""
@@ -52,13 +52,13 @@ def show_to_worker(
     return shown
 
 
-def show_listed_here(network: Network, version: ApiVersion) -> dict[str, Any]:
+def show_attached_network_row(network: Network, version: ApiVersion) -> dict[str, Any]:
     """Return a network in the list of those that this node is on; lists do not include tasks."""
     labels = dict(network.spec.labels)
     return {**show_network(network, version), "Containers": {}, "Labels": labels}
 
 
-def is_on(network: Network, node: Node | None) -> bool:
+def is_attached(network: Network, node: Node | None) -> bool:
     """Whether the node has an address on the network, for its tasks or for published ports."""
     return node is not None and bool(_address(node.attachments, network.id))
 
@@ -94,7 +94,7 @@ def _endpoint(name: str, owner: str, network_id: str, address: str) -> dict[str,
     }
 
 
-def _running_on(network: Network, tasks: Iterable[Task]) -> list[tuple[Task, str]]:
+def _running_tasks(network: Network, tasks: Iterable[Task]) -> list[tuple[Task, str]]:
     found = []
     for task in tasks:
         address = _address(task.networks, network.id)
@@ -107,7 +107,7 @@ def _containers(network: Network, node: Node, tasks: Iterable[Task]) -> dict[str
     """Return this node's tasks on the network, and its load balancer."""
     shown = {
         container_id(task.id, task.container_id): _endpoint(task.name, task.id, network.id, address)
-        for task, address in _running_on(network, tasks)
+        for task, address in _running_tasks(network, tasks)
     }
     if network.spec.ingress:
         name, owner = "ingress-endpoint", "ingress-sbox"
@@ -121,7 +121,7 @@ def _containers(network: Network, node: Node, tasks: Iterable[Task]) -> dict[str
 def _services(network: Network, reader: Reader) -> dict[str, Any]:
     """Return the services with tasks on the network, by name."""
     shown: dict[str, Any] = {}
-    tasks = _running_on(network, reader.tasks_using_network(network.id))
+    tasks = _running_tasks(network, reader.tasks_using_network(network.id))
     for service in reader.services():
         own = [(task, address) for task, address in tasks if task.service_id == service.id]
         if own:

@@ -27,17 +27,24 @@ from pyswarm.docker.api.filters import Filters, filters_of, strict_bool
 from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.host_operations import NEVER_JOINED, HostRefusal, HostState, HostStatus
 from pyswarm.docker.api.local import AttachedNetworks, Containers
-from pyswarm.docker.api.lookup import flag, in_order, labels_match
+from pyswarm.docker.api.lookup import labels_match, parse_flag, sorted_by_id
 from pyswarm.docker.api.messages import GONE, ApiVersion, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.network_view import (
-    is_on,
-    show_listed_here,
-    show_network_here,
-    show_to_worker,
+    is_attached,
+    show_attached_network_row,
+    show_network_on_manager,
+    show_network_on_worker,
 )
-from pyswarm.docker.api.operations import Do, HostOperation, Live, Local, Question, Read
-from pyswarm.docker.api.rendering import ZERO_TIME, answer, array, fragment
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.operations import (
+    HostOperation,
+    LiveState,
+    LocalOperation,
+    Query,
+    Read,
+    Submit,
+)
+from pyswarm.docker.api.rendering import ZERO_TIME, array, fragment, json_response
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import Network, NetworkSpec
 from pyswarm.model.parse import parse_duration
@@ -80,46 +87,46 @@ class ListedNetwork:
 
 def list_networks(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
-    _check_filters(filters, as_recorded(request.version))
-    networks = yield from _all(request.version)
-    return Response(200, array(one.json for one in networks if _is_wanted(one, filters)))
+    _check_filters(filters, is_legacy_version(request.version))
+    networks = yield from _all_networks(request.version)
+    return Response(200, array(one.json for one in networks if _matches_filters(one, filters)))
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one network; with ``verbose`` also its services. ``scope`` resolves ambiguities."""
-    verbose = flag(request, "verbose")
+    verbose = parse_flag(request, "verbose")
     scope = request.param("scope")
-    found = yield from _all(request.version, predefined=scope == SCOPE)
-    chosen = _unique([one for one in found if scope in ("", one.scope)], reference)
+    found = yield from _all_networks(request.version, predefined=scope == SCOPE)
+    chosen = _find_unique([one for one in found if scope in ("", one.scope)], reference)
     if chosen.scope != SCOPE:
         return Response(200, chosen.json + b"\n")
 
-    def question(reader: Reader, live: Live) -> bytes:
+    def question(reader: Reader, live: LiveState) -> bytes:
         network = reader.network(chosen.id)
         if network is None:
             raise Refused(404, f"network {reference} not found")
-        return fragment(show_network_here(network, reader, live, request.version, verbose))
+        return fragment(show_network_on_manager(network, reader, live, request.version, verbose))
 
     try:
         shown: bytes = yield Read(question)
     except Unavailable:
         shown = yield Read(question, stale=True)
     except HostRefusal:
-        shown = yield from _inspected_by_worker(chosen.id, request.version)
+        shown = yield from _inspect_on_worker(chosen.id, request.version)
     return Response(200, shown + b"\n")
 
 
-def _inspected_by_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
-    here: AttachedNetworks = yield Local("networks")
-    containers: Containers = yield Local("containers")
-    tasks = [*(one.task for one in containers.all), *here.attachments]
-    for network in here.networks:
-        if network.id == network_id and here.node is not None:
-            return fragment(show_to_worker(network, here.node, tasks, version))
+def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
+    only_attached: AttachedNetworks = yield LocalOperation("networks")
+    containers: Containers = yield LocalOperation("containers")
+    tasks = [*(one.task for one in containers.all), *only_attached.attachments]
+    for network in only_attached.networks:
+        if network.id == network_id and only_attached.node is not None:
+            return fragment(show_network_on_worker(network, only_attached.node, tasks, version))
     raise Refused(404, f"network {network_id} not found")
 
 
-def _all(
+def _all_networks(
     version: ApiVersion, *, predefined: bool = False
 ) -> Generator[Any, Any, list[ListedNetwork]]:
     """Return the swarm's networks, as far as they are available, and the node-local ones.
@@ -127,38 +134,40 @@ def _all(
     try:
         swarm: list[ListedNetwork] = yield Read(_swarm_networks(version, predefined))
     except Unavailable:  # there is no leader
-        swarm = yield Read(_swarm_networks(version, False, here=True), stale=True)
+        swarm = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
     except SwarmError:  # this node is not a manager
-        on: AttachedNetworks = yield Local("networks")
+        on: AttachedNetworks = yield LocalOperation("networks")
         swarm = [
-            _of_swarm(one, is_used=True, json=fragment(show_listed_here(one, version)))
+            _listed_swarm_network(
+                one, is_used=True, json=fragment(show_attached_network_row(one, version))
+            )
             for one in on.networks
         ]
     status: HostStatus = yield HostOperation("status")
     return [*swarm, *_local_networks(status, version)]
 
 
-def _swarm_networks(version: ApiVersion, predefined: bool, *, here: bool = False) -> Question:
-    """Return all networks of the swarm, or those that this node is attached to (``here``)."""
-    show = show_listed_here if here else show_network
+def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: bool = False) -> Query:
+    """Return all networks of the swarm, or only those that this node is attached to."""
+    show = show_attached_network_row if only_attached else show_network
 
-    def question(reader: Reader, live: Live) -> list[ListedNetwork]:
+    def question(reader: Reader, live: LiveState) -> list[ListedNetwork]:
         node = reader.node(live.node_id)
         return [
-            _of_swarm(
+            _listed_swarm_network(
                 network,
                 is_used=bool(reader.tasks_using_network(network.id)),
                 json=live.rendered.of(network, show, version),
             )
-            for network in in_order(reader.networks())
+            for network in sorted_by_id(reader.networks())
             if (predefined or PREDEFINED_LABEL not in network.spec.labels)
-            and (not here or is_on(network, node))
+            and (not only_attached or is_attached(network, node))
         ]
 
     return question
 
 
-def _of_swarm(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
+def _listed_swarm_network(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
     spec = network.spec
     labels = tuple(spec.labels.items())
     return ListedNetwork(network.id, spec.name, spec.driver, SCOPE, labels, is_used, json)
@@ -167,13 +176,15 @@ def _of_swarm(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
 def _local_networks(status: HostStatus, version: ApiVersion) -> list[ListedNetwork]:
     is_node = status.state is HostState.ACTIVE
     return [
-        _local(name, driver, status.node_id, version)
+        _listed_local_network(name, driver, status.node_id, version)
         for name, driver in LOCAL
         if is_node or name != "docker_gwbridge"
     ]
 
 
-def _local(name: str, driver: str, node_id: str, version: ApiVersion) -> ListedNetwork:
+def _listed_local_network(
+    name: str, driver: str, node_id: str, version: ApiVersion
+) -> ListedNetwork:
     id = hashlib.sha256(f"{node_id} {name}".encode()).hexdigest()
     shown = network_resource(
         version,
@@ -190,31 +201,31 @@ def _local(name: str, driver: str, node_id: str, version: ApiVersion) -> ListedN
     return ListedNetwork(id, name, driver, "local", (), True, fragment(shown))
 
 
-def _check_filters(filters: Filters, recorded: bool) -> None:
+def _check_filters(filters: Filters, is_legacy: bool) -> None:
     for word in filters.get("type", ()):
         if word not in ("custom", "builtin"):
             raise (
                 Refused(500, f"invalid filter: 'type'='{word}'")
-                if recorded
+                if is_legacy
                 else Refused(400, f"invalid filter 'type=[{word}]'")
             )
     words = filters.get("dangling", ())
-    if recorded and len(words) > 1:
+    if is_legacy and len(words) > 1:
         raise Refused(400, 'got more than one value for filter key "dangling"')
     for word in words:
         if strict_bool(word) is None:
-            raise Refused(400, BAD_DANGLING if recorded else f"invalid filter 'dangling=[{word}]'")
+            raise Refused(400, BAD_DANGLING if is_legacy else f"invalid filter 'dangling=[{word}]'")
 
 
-def _is_wanted(one: ListedNetwork, filters: Filters) -> bool:
+def _matches_filters(one: ListedNetwork, filters: Filters) -> bool:
     dangling = [strict_bool(word) for word in filters.get("dangling", ())]
     kind = "builtin" if one.name in PREDEFINED else "custom"
     return (
         _matches(filters, "driver", one.driver)
         and _matches(filters, "scope", one.scope)
         and _matches(filters, "type", kind)
-        and _holds(filters, "id", one.id)
-        and _holds(filters, "name", one.name)
+        and _matches_substring(filters, "id", one.id)
+        and _matches_substring(filters, "name", one.name)
         and labels_match(filters.get("label", ()), dict(one.labels))
         and (not dangling or any(is_dangling != one.is_used for is_dangling in dangling))
     )
@@ -225,13 +236,13 @@ def _matches(filters: Filters, name: str, text: str) -> bool:
     return not words or text in words
 
 
-def _holds(filters: Filters, name: str, text: str) -> bool:
+def _matches_substring(filters: Filters, name: str, text: str) -> bool:
     """Whether a filter matches part of the text; ``^`` and ``$`` anchor it."""
     values = filters.get(name, ())
-    return not values or any(_is_part(value, text) for value in values)
+    return not values or any(_matches_anchored(value, text) for value in values)
 
 
-def _is_part(value: str, text: str) -> bool:
+def _matches_anchored(value: str, text: str) -> bool:
     wanted = value.removeprefix("^").removesuffix("$")
     at_start, at_end = value.startswith("^"), value.endswith("$")
     if at_start and at_end:
@@ -241,7 +252,7 @@ def _is_part(value: str, text: str) -> bool:
     return text.endswith(wanted) if at_end else wanted in text
 
 
-def _unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork:
+def _find_unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork:
     """Find one network by id, name or id prefix."""
     by_id = [one for one in networks if one.id == reference]
     by_name = [one for one in networks if one.name == reference]
@@ -266,20 +277,20 @@ def create(request: HttpRequest) -> Conversation:
     try:
         if spec.ipam.driver not in IPAM_DRIVERS:
             yield Read(lambda reader, _: _check_custom_ipam(reader, spec.ipam.driver))
-        yield Read(lambda reader, _: _check_free(reader, spec.name))
-        network: Network = yield Do(CreateNetwork(spec))
+        yield Read(lambda reader, _: _check_name_unused(reader, spec.name))
+        network: Network = yield Submit(CreateNetwork(spec))
     except HostRefusal:
         status: HostStatus = yield HostOperation("status")
-        raise _not_here(request, status) from None
-    return answer({"Id": network.id, "Warning": ""}, 201)
+        raise _refuse_on_non_manager(request, status) from None
+    return json_response({"Id": network.id, "Warning": ""}, 201)
 
 
 def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> None:
-    recorded = as_recorded(request.version)
+    is_legacy = is_legacy_version(request.version)
     if not spec.name:
         raise (
             Refused(500, "invalid name: ")
-            if recorded
+            if is_legacy
             else Refused(400, "invalid name: name is empty")
         )
     if spec.name in ("none", "default"):
@@ -296,13 +307,13 @@ def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> No
         )
     if driver not in (*SWARM_DRIVERS, *LOCAL_DRIVERS):
         raise Refused(404, f'plugin "{driver}" not found')
-    problem = _why_no_driver(spec)
+    problem = _driver_error(spec)
     if problem:
         raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
-    _check_subnets(request, spec, recorded)
+    _check_subnets(request, spec, is_legacy)
 
 
-def _why_no_driver(spec: NetworkSpec) -> str:
+def _driver_error(spec: NetworkSpec) -> str:
     """Return the managers' error for the drivers of a network; "" if there is none."""
     if not spec.driver:
         return "driver name: if driver is specified name is required"
@@ -317,10 +328,10 @@ def _check_custom_ipam(reader: Reader, driver: str) -> None:
         raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
 
 
-def _check_subnets(request: HttpRequest, spec: NetworkSpec, recorded: bool) -> None:
+def _check_subnets(request: HttpRequest, spec: NetworkSpec, is_legacy: bool) -> None:
     """Refuse malformed subnets, as the engine does; the managers check the rest."""
     for config in spec.ipam.configs:
-        if recorded and not _is_cidr(config.subnet):
+        if is_legacy and not _is_cidr(config.subnet):
             text = f"invalid CIDR address: {config.subnet}"
             raise Refused(500, f"Invalid subnet {config.subnet} : {text}")
         if config.subnet and "/" not in config.subnet:
@@ -334,15 +345,15 @@ def _is_cidr(text: str) -> bool:
     return False
 
 
-def _check_free(reader: Reader, name: str) -> None:
+def _check_name_unused(reader: Reader, name: str) -> None:
     found = reader.by_name("network", name)
     if found is not None:
         raise Refused(409, f"network with name {name} already exists")
 
 
-def _not_here(request: HttpRequest, status: HostStatus) -> Refused:
+def _refuse_on_non_manager(request: HttpRequest, status: HostStatus) -> Refused:
     """Refuse an overlay network on a node that is not a manager."""
-    if not as_recorded(request.version):
+    if not is_legacy_version(request.version):
         return Refused(403, NEVER_JOINED)
     if status.state is HostState.ACTIVE:
         return Refused(
@@ -355,10 +366,10 @@ def _not_here(request: HttpRequest, status: HostStatus) -> Refused:
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove an unused network of the swarm."""
-    chosen = _unique((yield from _all(request.version)), reference)
+    chosen = _find_unique((yield from _all_networks(request.version)), reference)
     if chosen.scope != SCOPE:
         raise Refused(403, f"{chosen.name} is a pre-defined network and cannot be removed")
-    yield Do(RemoveNetwork(chosen.id))
+    yield Submit(RemoveNetwork(chosen.id))
     return GONE
 
 
@@ -366,11 +377,11 @@ def prune(request: HttpRequest) -> Conversation:
     """Remove all unused networks of the swarm except ``ingress``."""
     filters = filters_of(request, PRUNE_FILTERS)
     facts: HostInfo = yield HostOperation("facts")
-    recorded = as_recorded(request.version)
-    moments = (_until(word, facts.now, recorded) for word in filters.get("until", ()))
+    is_legacy = is_legacy_version(request.version)
+    moments = (_parse_until(word, facts.now, is_legacy) for word in filters.get("until", ()))
     until = min(moments, default=inf)
     try:
-        networks: list[Network] = yield Read(lambda reader, _: in_order(reader.networks()))
+        networks: list[Network] = yield Read(lambda reader, _: sorted_by_id(reader.networks()))
     except HostRefusal:
         networks = []  # a worker has no networks of its own
     gone = []
@@ -378,14 +389,14 @@ def prune(request: HttpRequest) -> Conversation:
         if not _is_prunable(network, filters) or network.created_at > until:
             continue
         try:
-            yield Do(RemoveNetwork(network.id))
+            yield Submit(RemoveNetwork(network.id))
         except FailedPrecondition:
             continue  # in use
         gone.append(network.spec.name)
-    return answer({"NetworksDeleted": gone or None})
+    return json_response({"NetworksDeleted": gone or None})
 
 
-def _until(text: str, now: float, recorded: bool) -> float:
+def _parse_until(text: str, now: float, is_legacy: bool) -> float:
     """Parse a time: seconds since the epoch, a date, or a duration before now."""
     try:
         if text.replace(".", "", 1).isdigit():
@@ -397,7 +408,7 @@ def _until(text: str, now: float, recorded: bool) -> float:
     except (ValueError, InvalidArgument):
         raise (
             Refused(500, f'failed to parse value as time or duration: "{text}"')
-            if recorded
+            if is_legacy
             else Refused(400, f"invalid filter 'until=[{text}]'")
         ) from None
 
@@ -430,11 +441,11 @@ NO_DISCONNECT = "operation is not permitted on swarm scoped networks"
 
 def _refuse_container(request: HttpRequest, reference: str, status: int, text: str) -> Conversation:
     wanted = GoStruct(decode(request, NETWORK_CONNECT)).text("Container")
-    if not wanted and as_recorded(request.version):
+    if not wanted and is_legacy_version(request.version):
         raise Refused(400, 'invalid name or ID supplied: ""')
-    _unique((yield from _all(request.version)), reference)
-    here: Containers = yield Local("containers")
-    is_task = any(wanted and wanted in (one.id, one.task.name) for one in here.all)
+    _find_unique((yield from _all_networks(request.version)), reference)
+    only_attached: Containers = yield LocalOperation("containers")
+    is_task = any(wanted and wanted in (one.id, one.task.name) for one in only_attached.all)
     raise Refused(status, text) if is_task else Refused(404, f"No such container: {wanted}")
 
 

@@ -9,9 +9,9 @@ from pyswarm.docker.api.convert import GoStruct, node_spec_of, show_node
 from pyswarm.docker.api.convert.shapes import NODE_SPEC
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, is_true, version_of
-from pyswarm.docker.api.lookup import begins, find, in_order, labels_match, lookup_query
+from pyswarm.docker.api.lookup import find, labels_match, lookup_query, matches_prefix, sorted_by_id
 from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import Do, Live, Read
+from pyswarm.docker.api.operations import LiveState, Read, Submit
 from pyswarm.docker.api.rendering import array
 from pyswarm.model import Membership, Node, NodeState, Role
 from pyswarm.model.requests import RemoveNode, UpdateNode
@@ -19,46 +19,46 @@ from pyswarm.store import Reader
 
 FILTERS = ("id", "label", "node.label", "name", "membership", "role")
 UNKNOWN = "unknown"
-_BY_STATE = {NodeState.READY: "reachable", NodeState.DOWN: "unreachable"}
+_REACHABILITY_BY_STATE = {NodeState.READY: "reachable", NodeState.DOWN: "unreachable"}
 """For a follower, which knows the other followers only through the leader: a manager is reachable
 if the leader gets its agent's heartbeats."""
 
 
-def render_node(node: Node, live: Live) -> bytes:
+def render_node(node: Node, live: LiveState) -> bytes:
     """Return a node's JSON, with leadership and reachability."""
     reachability = ""
     if node.manager is not None:
         reachability = live.reachability.get(node.id, UNKNOWN)
         if reachability == UNKNOWN and live.node_id != live.leader_id:
-            reachability = _BY_STATE.get(node.state, UNKNOWN)
+            reachability = _REACHABILITY_BY_STATE.get(node.state, UNKNOWN)
     return live.rendered.of(node, show_node, node.id == live.leader_id, reachability)
 
 
 def list_nodes(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
 
-    def question(reader: Reader, live: Live) -> bytes:
-        _check_words(filters, "role", Role)
-        _check_words(filters, "membership", Membership)
-        chosen = [node for node in in_order(reader.nodes()) if _is_wanted(node, filters)]
+    def question(reader: Reader, live: LiveState) -> bytes:
+        _check_enum_filter(filters, "role", Role)
+        _check_enum_filter(filters, "membership", Membership)
+        chosen = [node for node in sorted_by_id(reader.nodes()) if _matches_filters(node, filters)]
         return array(render_node(node, live) for node in chosen)
 
     return Response(200, (yield Read(question)))
 
 
-def _check_words(filters: Filters, name: str, words: type[Role] | type[Membership]) -> None:
+def _check_enum_filter(filters: Filters, name: str, words: type[Role] | type[Membership]) -> None:
     for word in filters.get(name, ()):
         if word.lower() not in map(str, words):
             raise Refused(500, f"Invalid {name} filter: '{word}'")
 
 
-def _is_wanted(node: Node, filters: Filters) -> bool:
+def _matches_filters(node: Node, filters: Filters) -> bool:
     description = node.description
     engine_labels = description.engine_labels if description is not None else {}
     roles, memberships = filters.get("role", ()), filters.get("membership", ())
     return (
-        begins(filters.get("id", ()), node.id)
-        and begins(filters.get("name", ()), node.hostname)
+        matches_prefix(filters.get("id", ()), node.id)
+        and matches_prefix(filters.get("name", ()), node.hostname)
         and labels_match(filters.get("label", ()), engine_labels)
         and labels_match(filters.get("node.label", ()), node.spec.labels)
         and (not roles or str(_role_of(node)) in map(str.lower, roles))
@@ -83,20 +83,20 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     body = GoStruct(decode(request, NODE_SPEC))
     version = version_of(request, "node")
 
-    def question(reader: Reader, live: Live) -> UpdateNode:
+    def question(reader: Reader, live: LiveState) -> UpdateNode:
         spec = node_spec_of(body, Membership.ACCEPTED)  # Docker reports invalid values first
         node: Node = find(reader, live, "node", reference)
         spec = attrs.evolve(spec, membership=node.spec.membership)
         return UpdateNode(node.id, version, spec)
 
-    yield Do((yield Read(question)))
+    yield Submit((yield Read(question)))
     return DONE
 
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove a node; one that is not down needs ``force``."""
     node: Node = yield Read(lookup_query("node", reference))
-    yield Do(RemoveNode(node.id, is_true(request.param("force"))))
+    yield Submit(RemoveNode(node.id, is_true(request.param("force"))))
     return DONE
 
 

@@ -14,7 +14,7 @@ from typing import Any, Literal, TypeAlias
 import attrs
 
 from pyswarm.docker.api.local import ContainerLogOptions
-from pyswarm.docker.api.rendering import Rendered
+from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.machine import frozen
 from pyswarm.model import Service, ServiceSpec, SwarmSpec, Task
 from pyswarm.store import Reader
@@ -25,7 +25,7 @@ def _by_version(service: Service) -> Callable[[Task, Reader], bool]:
 
 
 @frozen
-class Live:
+class LiveState:
     """The state that is in memory only, not in the store; every query gets it."""
 
     node_id: str
@@ -39,11 +39,11 @@ class Live:
     outdated: Callable[[Service], Callable[[Task, Reader], bool]] = _by_version
     """``outdated(service)(task, reader)``: whether a task differs from its service's current spec,
     by the orchestrator's rules. The number of replicas does not count."""
-    rendered: Rendered = attrs.field(factory=Rendered, repr=False, eq=False)
+    rendered: RenderCache = attrs.field(factory=RenderCache, repr=False, eq=False)
     """A cache of objects' JSON."""
 
 
-Question: TypeAlias = Callable[[Reader, Live], Any]
+Query: TypeAlias = Callable[[Reader, LiveState], Any]
 
 
 # -- operations of the swarm
@@ -56,12 +56,12 @@ class Read:
     The read is linearizable, unless ``stale`` allows this manager's own state.
     """
 
-    question: Question
+    query: Query
     stale: bool = False
 
 
 @frozen
-class Do:
+class Submit:
     """Apply a request of :mod:`pyswarm.model.requests`; returns its result."""
 
     body: Any
@@ -117,7 +117,7 @@ class ShowUnlockKey:
 
 
 @frozen
-class Follow:
+class FollowCommits:
     """A stream of the store's ``Commit`` values, as the source of a ``Streamed``.
 
     It begins with the commits since ``since`` (cluster time; None: only new ones), as far as the
@@ -148,7 +148,7 @@ class ReadLogs:
 class LogsMissing:
     """The end of a log stream from which some lines are missing."""
 
-    why: str
+    reason: str
 
 
 # -- operations of this node, in a swarm or not
@@ -173,7 +173,7 @@ LocalMethod: TypeAlias = Literal[
 
 
 @frozen
-class Local:
+class LocalOperation:
     """An operation of this node's executor. Values are those of :mod:`pyswarm.docker.api.local`.
 
     ============== ======================================= ===========================
@@ -232,7 +232,7 @@ class RunExec:
 
 
 @frozen
-class AwaitEnd:
+class WaitForExit:
     """The exit code of a task on this node, as the source of a ``Streamed``, when it has ended."""
 
     task_id: str
@@ -259,7 +259,7 @@ class LogIn:
     """In the form of the X-Registry-Auth header."""
 
 
-Verb: TypeAlias = Literal["init", "join", "leave", "unlock", "status", "facts"]
+HostMethod: TypeAlias = Literal["init", "join", "leave", "unlock", "status", "facts"]
 
 
 @frozen
@@ -274,9 +274,9 @@ class HostOperation:
     leave    ``LeaveSwarm``                              None
     unlock   ``UnlockSwarm``                             None
     status   none                                        ``HostStatus``
-    facts    none                                        ``Facts``
+    facts    none                                        ``HostInfo``
     ======== =========================================== =====================
     """
 
-    verb: Verb
+    verb: HostMethod
     arguments: Any = attrs.field(default=None, repr=False)

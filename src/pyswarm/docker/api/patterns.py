@@ -1,4 +1,4 @@
-"""Filters by regular expression, which a client must not be able to use to block a node.
+"""Matches filters that are regular expressions, without letting a client block the node.
 
 Docker uses Go's expressions, which take linear time. Python's may take exponential time, so only a
 few repetitions are allowed, and none of a group.
@@ -20,11 +20,11 @@ def matches(pattern: str, text: str) -> bool:
     is malformed or too complex."""
     if pattern in text:
         return True
-    found = _compiled(pattern).search(text)
+    found = _compile(pattern).search(text)
     return found is not None
 
 
-def _compiled(pattern: str) -> re.Pattern[str]:
+def _compile(pattern: str) -> re.Pattern[str]:
     repetitions = len(_REPETITION.findall(pattern))
     is_complex = repetitions > REPETITIONS_MAX or (repetitions and "(" in pattern)
     if len(pattern) > LENGTH_MAX or is_complex:

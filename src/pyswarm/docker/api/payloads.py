@@ -23,7 +23,7 @@ from pyswarm.docker.api.convert import (
 from pyswarm.docker.api.convert.shapes import CONFIG_SPEC, SECRET_SPEC
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, version_of
-from pyswarm.docker.api.lookup import find, in_order, labels_match, lookup_query
+from pyswarm.docker.api.lookup import find, labels_match, lookup_query, sorted_by_id
 from pyswarm.docker.api.messages import (
     DONE,
     GONE,
@@ -33,7 +33,7 @@ from pyswarm.docker.api.messages import (
     Response,
     Route,
 )
-from pyswarm.docker.api.operations import CheckDriver, Do, Live, OpenSealed, Read, Seal
+from pyswarm.docker.api.operations import CheckDriver, LiveState, OpenSealed, Read, Seal, Submit
 from pyswarm.docker.api.rendering import array, created_response, fragment
 from pyswarm.errors import NotFound
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
@@ -54,7 +54,7 @@ SECRET_FILTERS = ("names", "name", "id", "label")
 CONFIG_FILTERS = ("name", "id", "label")
 
 
-class Form(NamedTuple):
+class PayloadForm(NamedTuple):
     """The body in which clients send a secret or config, and the requests for it."""
 
     body: Struct
@@ -64,9 +64,9 @@ class Form(NamedTuple):
     remove: Callable[[str], Any]
 
 
-FORMS: Mapping[Kind, Form] = {
-    "secret": Form(SECRET_SPEC, secret_spec_of, CreateSecret, UpdateSecret, RemoveSecret),
-    "config": Form(CONFIG_SPEC, config_spec_of, CreateConfig, UpdateConfig_, RemoveConfig),
+FORMS: Mapping[Kind, PayloadForm] = {
+    "secret": PayloadForm(SECRET_SPEC, secret_spec_of, CreateSecret, UpdateSecret, RemoveSecret),
+    "config": PayloadForm(CONFIG_SPEC, config_spec_of, CreateConfig, UpdateConfig_, RemoveConfig),
 }
 
 
@@ -84,8 +84,8 @@ def _check_driver(driver: Driver) -> Generator[Any, Any, None]:
 def list_secrets(request: HttpRequest) -> Conversation:
     filters = filters_of(request, SECRET_FILTERS)
 
-    def question(reader: Reader, live: Live) -> bytes:
-        chosen = _chosen(reader, "secret", filters)
+    def question(reader: Reader, live: LiveState) -> bytes:
+        chosen = _select_matching(reader, "secret", filters)
         return array(live.rendered.of(secret, show_secret) for secret in chosen)
 
     return Response(200, (yield Read(question)))
@@ -104,19 +104,21 @@ def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
 
 def list_configs(request: HttpRequest) -> Conversation:
     filters = filters_of(request, CONFIG_FILTERS)
-    configs: list[Config] = yield Read(lambda reader, _: _chosen(reader, "config", filters))
+    configs: list[Config] = yield Read(
+        lambda reader, _: _select_matching(reader, "config", filters)
+    )
     items = []
     for config in configs:
-        items.append((yield from _opened(config)))
+        items.append((yield from _render_config(config)))
     return Response(200, array(items))
 
 
 def inspect_config(request: HttpRequest, reference: str) -> Conversation:
     config: Config = yield Read(lookup_query("config", reference))
-    return Response(200, (yield from _opened(config)) + b"\n")
+    return Response(200, (yield from _render_config(config)) + b"\n")
 
 
-def _opened(config: Config) -> Generator[Any, Any, bytes]:
+def _render_config(config: Config) -> Generator[Any, Any, bytes]:
     data = b"" if config.payload is None else (yield OpenSealed(config.payload))
     return fragment(show_config(config, data))
 
@@ -124,22 +126,22 @@ def _opened(config: Config) -> Generator[Any, Any, bytes]:
 # -- both
 
 
-def _sealed(data: bytes) -> Generator[Any, Any, Sealed | None]:
+def _seal_payload(data: bytes) -> Generator[Any, Any, Sealed | None]:
     """Decode the payload; the managers refuse a missing one."""
     return (yield Seal(data)) if data else None
 
 
-def _chosen(reader: Reader, kind: Kind, filters: Filters) -> Sequence[Any]:
+def _select_matching(reader: Reader, kind: Kind, filters: Filters) -> Sequence[Any]:
     return [
         one
-        for one in in_order(reader.all(kind))
+        for one in sorted_by_id(reader.all(kind))
         if not getattr(one, "internal", False)
-        and _is_named(one, filters)
+        and _matches_name(one, filters)
         and labels_match(filters.get("label", ()), one.spec.labels)
     ]
 
 
-def _is_named(one: Secret | Config, filters: Filters) -> bool:
+def _matches_name(one: Secret | Config, filters: Filters) -> bool:
     """Whether an id, a name or a name prefix matches, ignoring case. In Docker, only secrets and
     configs are looked up like this."""
     ids, names, starts = (filters.get(key, ()) for key in ("id", "names", "name"))
@@ -153,7 +155,7 @@ def _is_named(one: Secret | Config, filters: Filters) -> bool:
     )
 
 
-def _version(
+def _find_version(
     spec: SecretSpec | ConfigSpec, payload: Sealed | None
 ) -> Generator[Any, Any, Secret | Config | None]:
     """Find the version of a stack's secret or config that equals ``spec`` except for its name.
@@ -166,16 +168,16 @@ def _version(
         return None
     kind: Kind = "secret" if isinstance(spec, SecretSpec) else "config"
 
-    def is_it(one: Any) -> bool:
+    def has_same_spec(one: Any) -> bool:
         return (
             one.version_of == spec.name
             and one.spec.labels.get(NAMESPACE) == stack
-            and _is_same(payload, one.payload)
+            and _has_same_payload(payload, one.payload)
             and attrs.evolve(one.spec, name=spec.name, labels=spec.labels) == spec
         )
 
     found: Secret | Config | None = yield Read(
-        lambda reader, _: next(filter(is_it, reader.all(kind)), None), stale=True
+        lambda reader, _: next(filter(has_same_spec, reader.all(kind)), None), stale=True
     )
     return found
 
@@ -185,14 +187,14 @@ def create(kind: Kind, request: HttpRequest) -> Conversation:
     form = FORMS[kind]
     body = GoStruct(decode(request, form.body))
     spec = form.spec_of(body)
-    payload = yield from _sealed(body.data("Data"))
+    payload = yield from _seal_payload(body.data("Data"))
     if spec.driver is not None:
         yield from _check_driver(spec.driver)
-    known = yield from _version(spec, payload)
+    known = yield from _find_version(spec, payload)
     if known is not None:
-        yield Do(form.update(known.id, known.version, spec.labels, spec.name))
+        yield Submit(form.update(known.id, known.version, spec.labels, spec.name))
         return created_response(known.id)
-    made = yield Do(form.create(spec, payload))
+    made = yield Submit(form.create(spec, payload))
     return created_response(made.id)
 
 
@@ -202,22 +204,22 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     body = GoStruct(decode(request, form.body))
     version = version_of(request, kind)
     current = yield Read(lookup_query(kind, reference))
-    payload = yield from _sealed(body.data("Data"))
-    if body.text("Name") == current.spec.name and _is_same(payload, current.payload):
-        yield Do(form.update(current.id, version, body.map("Labels")))
+    payload = yield from _seal_payload(body.data("Data"))
+    if body.text("Name") == current.spec.name and _has_same_payload(payload, current.payload):
+        yield Submit(form.update(current.id, version, body.map("Labels")))
         return DONE
     spec = form.spec_of(body)
     is_current = spec.name == current.spec.name and version == current.version
-    other = (yield from _version(spec, payload)) if is_current else None
+    other = (yield from _find_version(spec, payload)) if is_current else None
     if other is None:
         raise Refused(
             400, "rpc error: code = InvalidArgument desc = only updates to Labels are allowed"
         )
-    yield Do(form.update(other.id, other.version, spec.labels, spec.name))
+    yield Submit(form.update(other.id, other.version, spec.labels, spec.name))
     return DONE
 
 
-def _is_same(payload: Sealed | None, current: Sealed | None) -> bool:
+def _has_same_payload(payload: Sealed | None, current: Sealed | None) -> bool:
     """Whether the body has no payload, or the current one."""
     return payload is None or (current is not None and payload.digest == current.digest)
 
@@ -225,7 +227,7 @@ def _is_same(payload: Sealed | None, current: Sealed | None) -> bool:
 def remove(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     """Remove an unused secret or config."""
     current = yield Read(lookup_query(kind, reference))
-    yield Do(FORMS[kind].remove(current.id))
+    yield Submit(FORMS[kind].remove(current.id))
     return GONE
 
 

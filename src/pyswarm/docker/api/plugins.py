@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Route
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.rendering import json_response
 
 
 def list_plugins(request: HttpRequest) -> Conversation:
     yield from ()
-    return answer([])
+    return json_response([])
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:

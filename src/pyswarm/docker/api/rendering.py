@@ -1,6 +1,6 @@
 """JSON and times in the form of Go's encoder, and a cache of rendered objects.
 
-Objects are immutable, so their JSON never changes. :class:`Rendered` caches the bytes for each
+Objects are immutable, so their JSON never changes. :class:`RenderCache` caches the bytes for each
 object, so that a list of thousands is a single join.
 """
 
@@ -13,10 +13,10 @@ from typing import Any
 
 from pyswarm.docker.api.messages import Response
 
-RENDERED_MAX = 20_000
+CACHED_MAX = 20_000
 """The most cached objects. The JSON of an ordinary service has about 2 kB."""
 
-RENDERED_BYTES_MAX = 32 * 1024 * 1024
+CACHED_BYTES_MAX = 32 * 1024 * 1024
 """The most bytes of cached JSON, and of the payloads that the cached objects keep in memory."""
 
 ZERO_TIME = "0001-01-01T00:00:00Z"  # Go's zero time
@@ -42,7 +42,7 @@ def array(items: Iterable[bytes]) -> bytes:
     return b"[" + b",".join(items) + b"]\n"
 
 
-def answer(value: Any, status: int = 200) -> Response:
+def json_response(value: Any, status: int = 200) -> Response:
     """Return a response with a JSON body."""
     return Response(status, document(value))
 
@@ -52,7 +52,7 @@ def created_response(id: str) -> Response:
     return Response(201, b'{"ID":"%b"}\n' % id.encode())
 
 
-def time_text(seconds: float) -> str:
+def format_time(seconds: float) -> str:
     """Format cluster time like Go (RFC 3339, UTC, no trailing zeros); 0 is Go's zero time."""
     if not seconds:
         return ZERO_TIME
@@ -62,7 +62,7 @@ def time_text(seconds: float) -> str:
     return f"{text}.{fraction}Z" if fraction else f"{text}Z"
 
 
-def log_time_text(seconds: float) -> str:
+def format_log_time(seconds: float) -> str:
     """Format the time of a log line, with all nine digits."""
     at = _EPOCH + timedelta(microseconds=round(seconds * 1e6))
     return at.strftime("%Y-%m-%dT%H:%M:%S") + f".{at.microsecond:06}000Z"
@@ -73,33 +73,33 @@ def nanoseconds(seconds: float) -> int:
     return round(seconds * 1e6) * 1000
 
 
-class Rendered:
+class RenderCache:
     """A cache of the JSON of objects, by identity."""
 
-    __slots__ = ("_bytes", "_kept", "_max")
+    __slots__ = ("_bytes", "_entries", "_max")
 
-    def __init__(self, kept_max: int = RENDERED_MAX) -> None:
-        self._kept: dict[tuple[Any, ...], tuple[Any, bytes]] = {}
+    def __init__(self, kept_max: int = CACHED_MAX) -> None:
+        self._entries: dict[tuple[Any, ...], tuple[Any, bytes]] = {}
         self._max = kept_max
         self._bytes = 0
 
     def of(self, thing: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
         """Return the cached ``fragment(render(thing, *arguments))``; arguments are hashable."""
         key = (id(thing), render, *arguments)
-        found = self._kept.get(key)
+        found = self._entries.get(key)
         if found is not None and found[0] is thing:
             return found[1]
         data = fragment(render(thing, *arguments))
         self._bytes += _size(thing, data)
-        while self._kept and (len(self._kept) >= self._max or self._bytes > RENDERED_BYTES_MAX):
-            self._drop()
-        self._kept[key] = (thing, data)
+        while self._entries and (len(self._entries) >= self._max or self._bytes > CACHED_BYTES_MAX):
+            self._evict()
+        self._entries[key] = (thing, data)
         return data
 
-    def _drop(self) -> None:
+    def _evict(self) -> None:
         """Delete the older half of the cache; what is still in use is rendered again."""
-        for key in list(self._kept)[: (len(self._kept) + 1) // 2]:
-            self._bytes -= _size(*self._kept.pop(key))
+        for key in list(self._entries)[: (len(self._entries) + 1) // 2]:
+            self._bytes -= _size(*self._entries.pop(key))
 
 
 def _size(thing: Any, data: bytes) -> int:

@@ -61,7 +61,7 @@ TABLES: tuple[tuple[Route, ...], ...] = (
     usage.ROUTES,
 )
 
-NOT_HERE = frozenset(
+UNSUPPORTED_RESOURCES = frozenset(
     {
         *("build", "checkpoints", "commit", "containers", "exec", "grpc", "images"),
         *("plugins", "session", "volumes"),
@@ -70,8 +70,8 @@ NOT_HERE = frozenset(
 """The first parts of all other paths in the Engine API."""
 
 QUERY_FIELDS_MAX = 100  # requests of the API have a dozen at most
-KNOWN_TARGETS = 256
-KNOWN_TARGET_MAX = 256
+CACHED_TARGETS_MAX = 256
+CACHED_TARGET_LENGTH_MAX = 256
 """The number of parsed targets to cache, and the most characters of each. Clients mostly repeat the
 same ones."""
 
@@ -113,7 +113,7 @@ class Router:
             text += "(.+)" if part[2] else "([^/]+)"
             end = part.end()
         expression = re.compile(text + re.escape(route.pattern[end:]))
-        patterns = self._patterns.setdefault((route.method, _head(route.pattern)), [])
+        patterns = self._patterns.setdefault((route.method, _first_segment(route.pattern)), [])
         patterns.append(_Pattern(expression, route))
 
     def find(self, method: str, path: str, version: ApiVersion) -> Match:
@@ -123,22 +123,23 @@ class Router:
         exact = self._exact.get((method, path))
         if exact is not None and exact.since <= version:
             return Match(exact.handler, ())
-        for pattern, route in self._patterns.get((method, _head(path)), ()):
+        for pattern, route in self._patterns.get((method, _first_segment(path)), ()):
             found = pattern.fullmatch(path)
             if found is not None and route.since <= version:
                 return Match(route.handler, found.groups())
-        if _head(path) in NOT_HERE:
+        if _first_segment(path) in UNSUPPORTED_RESOURCES:
             raise Refused(501, f"{method} {path}: {TASKS_ONLY}")
         raise Refused(404, PAGE_NOT_FOUND)
 
 
 def options(request: HttpRequest) -> Conversation:
-    """Answer ``OPTIONS`` with nothing, so that browsers allow other origins nothing."""
+    """Answer ``OPTIONS`` without CORS headers, so that browsers refuse all requests from other
+    origins."""
     yield from ()
     return Response(200, content_type="")
 
 
-def _head(path: str) -> str:
+def _first_segment(path: str) -> str:
     return path[1:].partition("/")[0]
 
 
@@ -149,12 +150,12 @@ def request_of(
 
     Raises ``Refused`` for an unsupported version, or a query with too many fields.
     """
-    read = _known_target if len(target) <= KNOWN_TARGET_MAX else _read_target
+    read = _parse_target_cached if len(target) <= CACHED_TARGET_LENGTH_MAX else _parse_target
     path, version, query = read(target)
     return HttpRequest(method, path, version, query, headers, body)
 
 
-def _read_target(target: str) -> tuple[str, ApiVersion, Mapping[str, tuple[str, ...]]]:
+def _parse_target(target: str) -> tuple[str, ApiVersion, Mapping[str, tuple[str, ...]]]:
     """Split a target into path, version and query."""
     path, _, text = target.partition("?")
     if not path.startswith("/") and "://" in path:  # the absolute form, for proxies
@@ -168,7 +169,7 @@ def _read_target(target: str) -> tuple[str, ApiVersion, Mapping[str, tuple[str, 
     return path, version, MappingProxyType(_query(text))
 
 
-_known_target = lru_cache(KNOWN_TARGETS)(_read_target)
+_parse_target_cached = lru_cache(CACHED_TARGETS_MAX)(_parse_target)
 
 
 def _query(text: str) -> dict[str, tuple[str, ...]]:

@@ -24,14 +24,20 @@ from pyswarm.docker.api.convert import (
 from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, version_of
-from pyswarm.docker.api.lookup import common, find, flag, in_order, lookup_query
+from pyswarm.docker.api.lookup import (
+    find,
+    lookup_query,
+    matches_common_filters,
+    parse_flag,
+    sorted_by_id,
+)
 from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.names import free_name
 from pyswarm.docker.api.networks import LOCAL_ONLY
-from pyswarm.docker.api.operations import Do, Live, Prepare, Read
-from pyswarm.docker.api.rendering import answer, array, created_response, fragment
+from pyswarm.docker.api.operations import LiveState, Prepare, Read, Submit
+from pyswarm.docker.api.rendering import array, created_response, fragment, json_response
 from pyswarm.docker.api.tasks import runtime_of
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec, limits
 from pyswarm.model.references import with_container
@@ -67,16 +73,16 @@ LIST_LIMITS = {
 def create(request: HttpRequest) -> Conversation:
     """Create a service; returns its id, and warnings about its image."""
     body = GoStruct(decode(request, SERVICE_SPEC, _check_lengths))
-    targets = _targets(body)
+    targets = _network_targets(body)
     # Only resolving network names needs a linearizable read.
-    spec: ServiceSpec = yield Read(partial(_converted, body, targets), stale=not targets)
+    spec: ServiceSpec = yield Read(partial(_convert_spec, body, targets), stale=not targets)
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
-    spec, warnings = yield from _prepared(request, spec)
-    service: Service = yield from _created(spec)
-    if warnings or not as_recorded(request.version):
-        return answer({"ID": service.id, "Warnings": list(warnings) or None}, 201)
+    spec, warnings = yield from _prepare_spec(request, spec)
+    service: Service = yield from _submit_create(spec)
+    if warnings or not is_legacy_version(request.version):
+        return json_response({"ID": service.id, "Warnings": list(warnings) or None}, 201)
     return created_response(service.id)
 
 
@@ -89,12 +95,12 @@ def _check_lengths(body: object) -> None:
         limit.check_length(value)
 
 
-def _created(spec: ServiceSpec) -> Generator[Any, Any, Service]:
+def _submit_create(spec: ServiceSpec) -> Generator[Any, Any, Service]:
     """Write the service, with a generated name if it has none."""
     for attempt in range(NAME_ATTEMPTS):
-        named = spec if spec.name else (yield from _named(spec, attempt))
+        named = spec if spec.name else (yield from _with_generated_name(spec, attempt))
         try:
-            service: Service = yield Do(CreateService(named))
+            service: Service = yield Submit(CreateService(named))
         except AlreadyExists:
             if spec.name or attempt + 1 == NAME_ATTEMPTS:
                 raise
@@ -103,12 +109,14 @@ def _created(spec: ServiceSpec) -> Generator[Any, Any, Service]:
     raise AssertionError("the last attempt returns or raises")
 
 
-def _named(spec: ServiceSpec, attempt: int) -> Generator[Any, Any, ServiceSpec]:
+def _with_generated_name(spec: ServiceSpec, attempt: int) -> Generator[Any, Any, ServiceSpec]:
     name = yield Read(lambda reader, live: free_name(reader, live.node_id, attempt))
     return attrs.evolve(spec, name=name)
 
 
-def _converted(body: GoStruct, targets: list[str], reader: Reader, live: Live) -> ServiceSpec:
+def _convert_spec(
+    body: GoStruct, targets: list[str], reader: Reader, live: LiveState
+) -> ServiceSpec:
     """Resolve the spec's networks to ids, with errors in the engine's order.
 
     This runs within a query, so that a worker reports that it is one before it checks the spec.
@@ -124,12 +132,12 @@ def _converted(body: GoStruct, targets: list[str], reader: Reader, live: Live) -
     return attrs.evolve(spec, task=task)
 
 
-def _targets(body: GoStruct) -> list[str]:
+def _network_targets(body: GoStruct) -> list[str]:
     networks = body.struct("TaskTemplate").each("Networks") or body.each("Networks")
     return [one.text("Target") for one in networks]
 
 
-def _network_id(reader: Reader, live: Live, target: str) -> str:
+def _network_id(reader: Reader, live: LiveState, target: str) -> str:
     """Return the id of a network that services can use."""
     if target in LOCAL_ONLY:
         raise Refused(
@@ -143,11 +151,12 @@ def _network_id(reader: Reader, live: Live, target: str) -> str:
         if target == "none":
             where = "could not find the corresponding predefined swarm network: "
             raise Refused(404, where + refused.message) from None
-        raise Refused(500, refused.message) from None  # the engine's look-up gives it no kind
+        # The engine's error for this look-up has no category.
+        raise Refused(500, refused.message) from None
     return found_id
 
 
-def _prepared(
+def _prepare_spec(
     request: HttpRequest, spec: ServiceSpec, current: Service | None = None
 ) -> Generator[Any, Any, Prepared]:
     """Encrypt the registry credentials of a spec.
@@ -167,10 +176,10 @@ def _prepared(
 def list_services(request: HttpRequest) -> Conversation:
     """List the services; with ``status=true`` also the number of their tasks."""
     filters = filters_of(request, FILTERS, malformed=400)
-    with_status = flag(request, "status")
+    with_status = parse_flag(request, "status")
 
-    def question(reader: Reader, live: Live) -> bytes:
-        chosen = [one for one in in_order(reader.services()) if _is_wanted(one, filters)]
+    def question(reader: Reader, live: LiveState) -> bytes:
+        chosen = [one for one in sorted_by_id(reader.services()) if _matches_filters(one, filters)]
         if not with_status:
             return array(live.rendered.of(one, show_service) for one in chosen)
         return array(_with_status(one, reader, live) for one in chosen)
@@ -178,17 +187,17 @@ def list_services(request: HttpRequest) -> Conversation:
     return Response(200, (yield Read(question)))
 
 
-def _is_wanted(service: Service, filters: Filters) -> bool:
+def _matches_filters(service: Service, filters: Filters) -> bool:
     spec = service.spec
     modes, runtimes = filters.get("mode", ()), filters.get("runtime") or ("container",)
     return (
-        common(filters, service.id, spec.name, spec.labels)
+        matches_common_filters(filters, service.id, spec.name, spec.labels)
         and (not modes or MODE_WORDS[type(spec.mode)] in modes)
         and runtime_of(spec.task) in runtimes
     )
 
 
-def _with_status(service: Service, reader: Reader, live: Live) -> bytes:
+def _with_status(service: Service, reader: Reader, live: LiveState) -> bytes:
     tasks = reader.tasks_of_service(service.id)
     nodes = (reader.node(task.node_id) for task in tasks)
     down = {node.id for node in nodes if node is not None and node.state is NodeState.DOWN}
@@ -199,9 +208,9 @@ def _with_status(service: Service, reader: Reader, live: Live) -> bytes:
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one service; with ``insertDefaults=true`` also the defaults of its spec."""
-    show = show_service_with_defaults if flag(request, "insertDefaults") else show_service
+    show = show_service_with_defaults if parse_flag(request, "insertDefaults") else show_service
 
-    def question(reader: Reader, live: Live) -> bytes:
+    def question(reader: Reader, live: LiveState) -> bytes:
         return live.rendered.of(find(reader, live, "service", reference), show)
 
     return Response(200, (yield Read(question)) + b"\n")
@@ -215,20 +224,20 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     body = GoStruct(decode(request, SERVICE_SPEC))
     version = version_of(request, "service")
 
-    def question(reader: Reader, live: Live) -> tuple[ServiceSpec, Service]:
-        spec = _converted(body, _targets(body), reader, live)
+    def question(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
+        spec = _convert_spec(body, _network_targets(body), reader, live)
         return spec, find(reader, live, "service", reference)
 
     spec, current = yield Read(question)
     spec, warnings = yield from _with_credentials(request, spec, current)
     if _is_rollback(request):
-        yield Do(UpdateService(current.id, version, rollback=True))
-        return answer({"Warnings": None})
+        yield Submit(UpdateService(current.id, version, rollback=True))
+        return json_response({"Warnings": None})
     _check_networks(body, spec, current)
     if not spec.name:  # the engine would generate one, which the managers refuse
-        spec = yield from _named(spec, 0)
-    yield Do(UpdateService(current.id, version, spec))
-    return answer({"Warnings": list(warnings) or None})
+        spec = yield from _with_generated_name(spec, 0)
+    yield Submit(UpdateService(current.id, version, spec))
+    return json_response({"Warnings": list(warnings) or None})
 
 
 def _is_rollback(request: HttpRequest) -> bool:
@@ -243,7 +252,7 @@ def _with_credentials(
 ) -> Generator[Any, Any, Prepared]:
     """Add the credentials of the request, or those of the spec that they belong to."""
     if request.headers.get(AUTH_HEADER, "") or spec.task.container is None:
-        return (yield from _prepared(request, spec, current))
+        return (yield from _prepare_spec(request, spec, current))
     word = request.param("registryAuthFrom")
     source = current.spec
     if word == "previous-spec":
@@ -251,7 +260,7 @@ def _with_credentials(
             raise Refused(500, "service does not have a previous spec")
         source = current.previous_spec
     elif word not in ("", "spec"):
-        if as_recorded(request.version):
+        if is_legacy_version(request.version):
             raise Refused(500, "unsupported registryAuthFrom value")
         raise Refused(400, f"invalid registryAuthFrom '{word}'")
     if source.task.container is None:
@@ -274,7 +283,7 @@ def _check_networks(body: GoStruct, spec: ServiceSpec, current: Service) -> None
 def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove a service, which shuts its tasks down."""
     service: Service = yield Read(lookup_query("service", reference))
-    yield Do(RemoveService(service.id))
+    yield Submit(RemoveService(service.id))
     return DONE
 
 

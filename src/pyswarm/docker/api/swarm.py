@@ -18,8 +18,8 @@ from pyswarm.docker.api.host_operations import (
     UnlockSwarm,
 )
 from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import ChangeSwarm, HostOperation, Live, Read, ShowUnlockKey
-from pyswarm.docker.api.rendering import answer, time_text
+from pyswarm.docker.api.operations import ChangeSwarm, HostOperation, LiveState, Read, ShowUnlockKey
+from pyswarm.docker.api.rendering import format_time, json_response
 from pyswarm.docker.api.swarm_spec import SPEC, given_settings, spec_from, spec_json
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Swarm, SwarmSpec, TLSInfo
@@ -28,7 +28,7 @@ from pyswarm.store import Reader
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
 SUBNET_SIZE = 24
-ANYWHERE = "0.0.0.0"
+ALL_INTERFACES = "0.0.0.0"
 AVAILABILITIES = ("", "active", "pause", "drain")
 
 NO_ROOT_AT_INIT = (
@@ -68,7 +68,7 @@ def init(request: HttpRequest) -> Conversation:
     """Create a swarm; returns this node's id."""
     body = decode(request, INIT)
     if not body.get("ForceNewCluster"):
-        yield from _outside()
+        yield from _check_not_in_swarm()
     listen = _listen_addr(body)
     pools = tuple(body.get("DefaultAddrPool", ()))
     size = body.get("SubnetSize", 0) or SUBNET_SIZE
@@ -96,7 +96,7 @@ def init(request: HttpRequest) -> Conversation:
             given=given_settings(spec),
         ),
     )
-    return answer(node_id)
+    return json_response(node_id)
 
 
 def _check_settings(spec: SwarmSpec) -> None:
@@ -108,7 +108,7 @@ def _check_settings(spec: SwarmSpec) -> None:
         raise Refused(500, f"error updating cluster settings: {text}") from None
 
 
-def _outside() -> Any:
+def _check_not_in_swarm() -> Any:
     """Raise ``AlreadyInSwarm`` if this host is in a swarm. Docker checks this first."""
     status: HostStatus = yield HostOperation("status")
     if status.state is not HostState.INACTIVE:
@@ -120,7 +120,7 @@ def _listen_addr(body: dict[str, Any]) -> str:
     given: str = body.get("ListenAddr", "")
     if not given:
         raise Refused(400, 'invalid ListenAddr "": invalid empty address')
-    return f"{ANYWHERE}{given}" if given.startswith(":") else given
+    return f"{ALL_INTERFACES}{given}" if given.startswith(":") else given
 
 
 def _availability(body: dict[str, Any]) -> str:
@@ -133,7 +133,7 @@ def _availability(body: dict[str, Any]) -> str:
 def join(request: HttpRequest) -> Conversation:
     """Join a swarm; the token decides the role."""
     body = decode(request, JOIN)
-    yield from _outside()
+    yield from _check_not_in_swarm()
     listen = _listen_addr(body)
     remotes = tuple(one or "" for one in body.get("RemoteAddrs", ()))
     if not remotes:
@@ -171,11 +171,11 @@ def unlock(request: HttpRequest) -> Conversation:
 
 def inspect(request: HttpRequest) -> Conversation:
     """Describe the swarm, with its join tokens."""
-    body = yield Read(_shown)
+    body = yield Read(_render_swarm)
     return Response(200, body)
 
 
-def _shown(store: Reader, live: Live) -> bytes:
+def _render_swarm(store: Reader, live: LiveState) -> bytes:
     return live.rendered.of(store.swarm, _with_tokens) + b"\n"
 
 
@@ -190,8 +190,8 @@ def swarm_json(swarm: Swarm) -> dict[str, Any]:
     return {
         "ID": swarm.id,
         "Version": {"Index": swarm.version},
-        "CreatedAt": time_text(swarm.created_at),
-        "UpdatedAt": time_text(swarm.updated_at),
+        "CreatedAt": format_time(swarm.created_at),
+        "UpdatedAt": format_time(swarm.updated_at),
         "Spec": spec_json(swarm.spec),
         "TLSInfo": tls_info_json(swarm.root_ca.tls),
         "RootRotationInProgress": swarm.root_ca.rotation is not None,
@@ -241,7 +241,7 @@ def _rotation(request: HttpRequest, name: str) -> bool:
 def unlock_key(request: HttpRequest) -> Conversation:
     """Return the unlock key; "" without autolock."""
     key = yield ShowUnlockKey()
-    return answer({"UnlockKey": key})
+    return json_response({"UnlockKey": key})
 
 
 ROUTES: tuple[Route, ...] = (

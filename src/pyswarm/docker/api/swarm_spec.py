@@ -47,7 +47,7 @@ SPEC = Struct(
     EncryptionConfig=Struct("swarm.EncryptionConfig", AutoLockManagers=BOOL),
 )
 
-_NOTHING = SwarmSpec()
+_DEFAULT_SPEC = SwarmSpec()
 
 
 def spec_from(body: dict[str, Any]) -> SwarmSpec:
@@ -56,16 +56,16 @@ def spec_from(body: dict[str, Any]) -> SwarmSpec:
     period = body.get("Dispatcher", {}).get("HeartbeatPeriod", 0)
     driver = body.get("TaskDefaults", {}).get("LogDriver")
     log = LogDriver(driver.get("Name", ""), driver.get("Options", {})) if driver else None
-    if body.get("Name") not in (None, "", _NOTHING.name):
-        raise Refused(400, f'swarm spec must be named "{_NOTHING.name}"')
+    if body.get("Name") not in (None, "", _DEFAULT_SPEC.name):
+        raise Refused(400, f'swarm spec must be named "{_DEFAULT_SPEC.name}"')
     return SwarmSpec(
-        name=_NOTHING.name,
+        name=_DEFAULT_SPEC.name,
         labels=body.get("Labels", {}),
         task_history_retention_limit=(
-            _NOTHING.task_history_retention_limit if limit is None else limit
+            _DEFAULT_SPEC.task_history_retention_limit if limit is None else limit
         ),
         raft=_raft(body.get("Raft", {})),
-        heartbeat_period=period / 1e9 if period else _NOTHING.heartbeat_period,
+        heartbeat_period=period / 1e9 if period else _DEFAULT_SPEC.heartbeat_period,
         ca=_ca(body.get("CAConfig", {})),
         autolock=body.get("EncryptionConfig", {}).get("AutoLockManagers", False),
         default_log_driver=log,
@@ -95,7 +95,7 @@ def given_settings(body: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _raft(body: dict[str, Any]) -> RaftSettings:
-    default = _NOTHING.raft
+    default = _DEFAULT_SPEC.raft
     return RaftSettings(
         snapshot_interval=body.get("SnapshotInterval") or default.snapshot_interval,
         keep_old_snapshots=body.get("KeepOldSnapshots", default.keep_old_snapshots),
@@ -110,7 +110,7 @@ def _raft(body: dict[str, Any]) -> RaftSettings:
 def _ca(body: dict[str, Any]) -> CAConfig:
     expiry = body.get("NodeCertExpiry", 0)
     return CAConfig(
-        node_cert_expiry=expiry / 1e9 if expiry else _NOTHING.ca.node_cert_expiry,
+        node_cert_expiry=expiry / 1e9 if expiry else _DEFAULT_SPEC.ca.node_cert_expiry,
         external_cas=tuple(_external(one or {}) for one in body.get("ExternalCAs", ())),
         signing_ca_cert=body.get("SigningCACert", "").encode(),
         signing_ca_key=body.get("SigningCAKey", "").encode(),

@@ -10,10 +10,10 @@ from pyswarm.docker.api.events import events
 from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.host_operations import HostState, HostStatus, docker_wording
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import HostOperation, Live, Read
-from pyswarm.docker.api.rendering import answer, time_text
+from pyswarm.docker.api.operations import HostOperation, LiveState, Read
+from pyswarm.docker.api.rendering import format_time, json_response
 from pyswarm.docker.api.swarm import swarm_json
-from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, as_recorded, version_text
+from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version, is_legacy_version
 from pyswarm.errors import SwarmError
 from pyswarm.model.platforms import parse_architecture
 from pyswarm.model.resources import GenericResource
@@ -40,7 +40,7 @@ PLUGIN_KINDS = ("Volume", "Network", "Authorization", "Log")  # in Docker's orde
 def ping(request: HttpRequest) -> Conversation:
     """Answer ``OK``, with the node's state in a header for newer clients."""
     headers = NOT_CACHED
-    if not as_recorded(request.version):
+    if not is_legacy_version(request.version):
         status = yield HostOperation("status")
         headers += (("Swarm", _swarm_header(status)), ("Builder-Version", ""))
     body = b"OK" if request.method == "GET" else b""
@@ -59,7 +59,7 @@ def _swarm_header(status: HostStatus) -> str:
 def version(request: HttpRequest) -> Conversation:
     """Describe this engine and the API versions that it supports."""
     facts: HostInfo = yield HostOperation("facts")
-    newest = version_text(MAX_VERSION)
+    newest = format_version(MAX_VERSION)
     architecture, _ = parse_architecture(facts.architecture)
     details = {
         "ApiVersion": newest,
@@ -69,17 +69,17 @@ def version(request: HttpRequest) -> Conversation:
         "GitCommit": "",
         "GoVersion": "",
         "KernelVersion": facts.kernel,
-        "MinAPIVersion": version_text(MIN_VERSION),
+        "MinAPIVersion": format_version(MIN_VERSION),
         "Os": "linux",
     }
     engine = {"Name": "Engine", "Version": facts.version, "Details": details}
-    return answer(
+    return json_response(
         {
             "Platform": {"Name": ENGINE},
             "Components": [engine],
             "Version": facts.version,
             "ApiVersion": newest,
-            "MinAPIVersion": version_text(MIN_VERSION),
+            "MinAPIVersion": format_version(MIN_VERSION),
             "GitCommit": "",
             "GoVersion": "",
             "Os": "linux",
@@ -97,17 +97,17 @@ def info(request: HttpRequest) -> Conversation:
     """Describe the host and its state in a swarm."""
     facts: HostInfo = yield HostOperation("facts")
     status: HostStatus = yield HostOperation("status")
-    swarm = _local(status)
+    swarm = _node_info(status)
     if status.state is HostState.ACTIVE and status.control_available:
         try:
             swarm.update((yield Read(_cluster_info, stale=True)))
         except SwarmError as error:
             swarm["Error"] = status_and_text(error, relayed=True)[1]
-    after = {"LiveRestoreEnabled": facts.live_restore, **_AFTER_SWARM}
-    return answer({**_before_swarm(facts), "Swarm": swarm, **after})
+    after = {"LiveRestoreEnabled": facts.live_restore, **_FIELDS_AFTER_SWARM}
+    return json_response({**_fields_before_swarm(facts), "Swarm": swarm, **after})
 
 
-def _local(status: HostStatus) -> dict[str, Any]:
+def _node_info(status: HostStatus) -> dict[str, Any]:
     managers = status.remote_managers
     known = None if managers is None else [{"NodeID": m.node_id, "Addr": m.addr} for m in managers]
     return {
@@ -120,7 +120,7 @@ def _local(status: HostStatus) -> dict[str, Any]:
     }
 
 
-def _cluster_info(store: Reader, live: Live) -> Mapping[str, Any]:
+def _cluster_info(store: Reader, live: LiveState) -> Mapping[str, Any]:
     """Return the number of nodes and the settings, if there is a leader."""
     if not live.leader_id or not store.has_swarm:
         return {"Error": live.no_leader} if store.has_swarm else {}
@@ -132,7 +132,7 @@ def _cluster_info(store: Reader, live: Live) -> Mapping[str, Any]:
     return found
 
 
-def _before_swarm(facts: HostInfo) -> dict[str, Any]:
+def _fields_before_swarm(facts: HostInfo) -> dict[str, Any]:
     """Return the part of ``info`` before that of the swarm, in Docker's order."""
     return {
         "ID": facts.engine_id,
@@ -144,12 +144,12 @@ def _before_swarm(facts: HostInfo) -> dict[str, Any]:
         "Driver": ENGINE,
         "DriverStatus": [],
         "Plugins": {kind: _drivers(facts, kind) for kind in PLUGIN_KINDS},
-        **dict.fromkeys(_ABILITIES, True),
+        **dict.fromkeys(_CAPABILITY_FLAGS, True),
         "Debug": False,
         "NFd": facts.open_files,
         "OomKillDisable": True,
         "NGoroutines": facts.tasks,
-        "SystemTime": time_text(facts.now),
+        "SystemTime": format_time(facts.now),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": facts.cgroup_version,
@@ -182,7 +182,7 @@ def _drivers(facts: HostInfo, kind: str) -> list[str] | None:
     return sorted(one.name for one in facts.plugins if one.type == kind) or None
 
 
-_ABILITIES = (
+_CAPABILITY_FLAGS = (
     *("MemoryLimit", "SwapLimit", "KernelMemory", "KernelMemoryTCP", "CpuCfsPeriod"),
     *("CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit", "IPv4Forwarding"),
     *("BridgeNfIptables", "BridgeNfIp6tables"),
@@ -200,7 +200,7 @@ _REGISTRIES = {
 }
 
 _COMMIT = {"ID": "", "Expected": ""}
-_AFTER_SWARM: dict[str, object] = {
+_FIELDS_AFTER_SWARM: dict[str, object] = {
     "Isolation": "",
     "InitBinary": "",
     "ContainerdCommit": _COMMIT,

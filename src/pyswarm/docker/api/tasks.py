@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from pyswarm.docker.api.convert import show_attached_network, show_task, show_task_end
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of
-from pyswarm.docker.api.lookup import begins, find, in_order, labels_match
+from pyswarm.docker.api.lookup import find, labels_match, matches_prefix, sorted_by_id
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import Live, Read
+from pyswarm.docker.api.operations import LiveState, Read
 from pyswarm.docker.api.rendering import array, fragment
 from pyswarm.model import Task, TaskSpec, TaskState
 from pyswarm.store import Reader
@@ -22,7 +22,7 @@ RUNTIMES = ("container", "plugin")
 """The runtimes that are listed by default: all but network attachments."""
 
 
-def render_task(task: Task, reader: Reader, live: Live) -> bytes:
+def render_task(task: Task, reader: Reader, live: LiveState) -> bytes:
     """Return a task's JSON, with the current state of its networks."""
     start, end = live.rendered.of(task, show_task), live.rendered.of(task, show_task_end)
     attachments = []
@@ -45,15 +45,15 @@ def list_tasks(request: HttpRequest) -> Conversation:
     """List the tasks, ended ones included."""
     filters = filters_of(request, FILTERS)
 
-    def question(reader: Reader, live: Live) -> bytes:
+    def question(reader: Reader, live: LiveState) -> bytes:
         _check_states(filters)
-        services = _ids(reader, live, filters, "service")
-        nodes = _ids(reader, live, filters, "node")
-        is_current = _judge(reader, live)
+        services = _resolve_ids(reader, live, filters, "service")
+        nodes = _resolve_ids(reader, live, filters, "node")
+        is_current = _up_to_date_check(reader, live)
         chosen = [
             task
-            for task in in_order(_candidates(reader, services, nodes))
-            if _is_wanted(task, filters)
+            for task in sorted_by_id(_candidates(reader, services, nodes))
+            if _matches_filters(task, filters)
             and (not services or task.service_id in services)
             and (not nodes or task.node_id in nodes)
             and ("_up-to-date" not in filters or is_current(task))
@@ -69,7 +69,7 @@ def _check_states(filters: Filters) -> None:
             raise Refused(500, f"Invalid desired-state filter: '{word}'")
 
 
-def _ids(reader: Reader, live: Live, filters: Filters, kind: str) -> list[str]:
+def _resolve_ids(reader: Reader, live: LiveState, filters: Filters, kind: str) -> list[str]:
     """Resolve the ids or names of services or nodes in a filter."""
     return [find(reader, live, kind, one).id for one in filters.get(kind, ())]
 
@@ -85,11 +85,11 @@ def _candidates(reader: Reader, services: list[str], nodes: list[str]) -> Iterab
     return [task for one in dict.fromkeys(chosen) for task in look(one)]
 
 
-def _is_wanted(task: Task, filters: Filters) -> bool:
+def _matches_filters(task: Task, filters: Filters) -> bool:
     states = [word.upper() for word in filters.get("desired-state", ()) if word]
     return (
-        begins(filters.get("id", ()), task.id)
-        and begins(filters.get("name", ()), task.name)
+        matches_prefix(filters.get("id", ()), task.id)
+        and matches_prefix(filters.get("name", ()), task.name)
         and labels_match(filters.get("label", ()), task.service_labels)
         and (not states or task.desired_state.name in states)
         and runtime_of(task.spec) in (filters.get("runtime") or RUNTIMES)
@@ -103,7 +103,7 @@ def runtime_of(spec: TaskSpec) -> str:
     return "attachment" if spec.attachment is not None else "container"
 
 
-def _judge(reader: Reader, live: Live) -> Callable[[Task], bool]:
+def _up_to_date_check(reader: Reader, live: LiveState) -> Callable[[Task], bool]:
     """Return a function that tells whether a task is up to date with its service."""
     outdated: dict[str, Callable[[Task, Reader], bool]] = {}
 
@@ -122,7 +122,7 @@ def _judge(reader: Reader, live: Live) -> Callable[[Task], bool]:
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
 
-    def question(reader: Reader, live: Live) -> bytes:
+    def question(reader: Reader, live: LiveState) -> bytes:
         return render_task(find(reader, live, "task", reference), reader, live)
 
     return Response(200, (yield Read(question)) + b"\n")

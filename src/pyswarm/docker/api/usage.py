@@ -11,8 +11,8 @@ from pyswarm.docker.api.filters import is_true
 from pyswarm.docker.api.images import image_row as show_image, images
 from pyswarm.docker.api.local import Containers
 from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Route
-from pyswarm.docker.api.operations import Local
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.operations import LocalOperation
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.docker.api.volumes import show_volume, volumes
 
 UNKNOWN = -1
@@ -22,7 +22,7 @@ SUMMARIES_SINCE: ApiVersion = (1, 52)
 def disk_usage(request: HttpRequest) -> Conversation:
     """List images, containers and volumes."""
     names = yield from images()
-    containers: Containers = yield Local("containers")
+    containers: Containers = yield LocalOperation("containers")
     kept = yield from volumes()
     used = Counter(
         one.task.spec.container.image
@@ -32,7 +32,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
     usage = {
         "LayersSize": 0,
         "Images": [
-            {**show_image(name), "SharedSize": 0, "Containers": _used(used, name)}
+            {**show_image(name), "SharedSize": 0, "Containers": _user_count(used, name)}
             for name in sorted(names)
         ],
         "Containers": [show_container(one, {}, containers.now) for one in containers.all],
@@ -44,8 +44,8 @@ def disk_usage(request: HttpRequest) -> Conversation:
         "BuilderSize": 0,
     }
     if request.version < SUMMARIES_SINCE:
-        return answer(usage)
-    return answer(with_summaries(usage, is_true(request.param("verbose"))))
+        return json_response(usage)
+    return json_response(with_summaries(usage, is_true(request.param("verbose"))))
 
 
 def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
@@ -90,7 +90,7 @@ def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
     }
 
 
-def _used(used: Counter[str], name: str) -> int:
+def _user_count(used: Counter[str], name: str) -> int:
     return used[name] + used[name.removesuffix(":latest")]
 
 

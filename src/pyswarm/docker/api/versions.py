@@ -8,11 +8,11 @@ from pyswarm.docker.api.messages import ApiVersion
 MIN_VERSION: ApiVersion = (1, 24)
 MAX_VERSION: ApiVersion = (1, 52)
 
-RECORDED: ApiVersion = (1, 41)
+LEGACY_VERSION: ApiVersion = (1, 41)
 """Clients of this version and older ones get the messages and formats of Docker 20.10."""
 
 
-def version_text(version: ApiVersion) -> str:
+def format_version(version: ApiVersion) -> str:
     """Format a version: ``1.41``."""
     return f"{version[0]}.{version[1]}"
 
@@ -23,18 +23,19 @@ def parse_supported_version(major: str, minor: str) -> ApiVersion:
     if version < MIN_VERSION:
         raise Refused(
             400,
-            f"client version {version_text(version)} is too old. Minimum supported API version is "
-            f"{version_text(MIN_VERSION)}, please upgrade your client to a newer version",
+            f"client version {format_version(version)} is too old. "
+            f"Minimum supported API version is {format_version(MIN_VERSION)}, "
+            "please upgrade your client to a newer version",
         )
     if version > MAX_VERSION:
         raise Refused(
             400,
-            f"client version {version_text(version)} is too new. Maximum supported API version is "
-            f"{version_text(MAX_VERSION)}",
+            f"client version {format_version(version)} is too new. "
+            f"Maximum supported API version is {format_version(MAX_VERSION)}",
         )
     return version
 
 
-def as_recorded(version: ApiVersion) -> bool:
+def is_legacy_version(version: ApiVersion) -> bool:
     """Whether a client of this version gets the messages and formats of Docker 20.10."""
-    return version <= RECORDED
+    return version <= LEGACY_VERSION

@@ -9,10 +9,10 @@ from pyswarm.docker.api.bodies import STRING, Map, Struct, decode
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, has_labels, is_true, strict_bool
 from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Response, Route
-from pyswarm.docker.api.operations import Local
+from pyswarm.docker.api.operations import LocalOperation
 from pyswarm.docker.api.patterns import matches
-from pyswarm.docker.api.rendering import answer, time_text
-from pyswarm.docker.api.versions import as_recorded
+from pyswarm.docker.api.rendering import format_time, json_response
+from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.engine import Volume
 
@@ -30,7 +30,7 @@ CREATE = Struct(
 
 def show_volume(volume: Volume) -> dict[str, Any]:
     return {
-        "CreatedAt": time_text(float(int(volume.created_at))),
+        "CreatedAt": format_time(float(int(volume.created_at))),
         "Driver": volume.driver,
         "Labels": dict(volume.labels) or None,
         "Mountpoint": volume.path,
@@ -41,7 +41,7 @@ def show_volume(volume: Volume) -> dict[str, Any]:
 
 
 def volumes() -> Generator[Any, Any, tuple[Volume, ...]]:
-    found: tuple[Volume, ...] = yield Local("volumes")
+    found: tuple[Volume, ...] = yield LocalOperation("volumes")
     return found
 
 
@@ -49,22 +49,22 @@ def list_volumes(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
     for word in filters.get("dangling", ()):
         if strict_bool(word) is None:
-            invalid = "Invalid" if as_recorded(request.version) else "invalid"
+            invalid = "Invalid" if is_legacy_version(request.version) else "invalid"
             raise Refused(400, f"{invalid} filter 'dangling=[{word}]'")
     found = yield from volumes()
-    chosen = [show_volume(one) for one in found if _is_wanted(one, filters)]
-    return answer({"Volumes": chosen, "Warnings": None})
+    chosen = [show_volume(one) for one in found if _matches_filters(one, filters)]
+    return json_response({"Volumes": chosen, "Warnings": None})
 
 
-_TESTS: Mapping[str, Callable[[Volume, str], bool]] = {
+_FILTER_PREDICATES: Mapping[str, Callable[[Volume, str], bool]] = {
     "name": lambda one, value: matches(value, one.name),
     "driver": lambda one, value: value == one.driver,
     "dangling": lambda one, value: is_true(value) is not one.in_use,
 }
 
 
-def _is_wanted(one: Volume, filters: Filters) -> bool:
-    for name, test in _TESTS.items():
+def _matches_filters(one: Volume, filters: Filters) -> bool:
+    for name, test in _FILTER_PREDICATES.items():
         if name in filters and not any(test(one, value) for value in filters[name]):
             return False
     return has_labels(one.labels, filters.get("label", ()))
@@ -73,7 +73,7 @@ def _is_wanted(one: Volume, filters: Filters) -> bool:
 def inspect(request: HttpRequest, name: str) -> Conversation:
     for one in (yield from volumes()):
         if one.name == name:
-            return answer(show_volume(one))
+            return json_response(show_volume(one))
     raise Refused(404, f"get {name}: no such volume")
 
 
@@ -87,8 +87,10 @@ def create(request: HttpRequest) -> Conversation:
         raise Refused(404, f"create {name}: {why}")
     if not name:
         labels[ANONYMOUS] = ""
-    volume: Volume = yield Local("create_volume", (name, labels, body.get("DriverOpts", {})))
-    return answer(show_volume(volume), 201)
+    volume: Volume = yield LocalOperation(
+        "create_volume", (name, labels, body.get("DriverOpts", {}))
+    )
+    return json_response(show_volume(volume), 201)
 
 
 def remove(request: HttpRequest, name: str) -> Conversation:
@@ -98,7 +100,7 @@ def remove(request: HttpRequest, name: str) -> Conversation:
         if not any(one.name == name for one in found):
             return Response(204)
     try:
-        yield Local("remove_volume", (name,))
+        yield LocalOperation("remove_volume", (name,))
     except FailedPrecondition as problem:
         raise Refused(409, problem.message) from None
     return Response(204)
@@ -119,9 +121,9 @@ def prune(request: HttpRequest) -> Conversation:
             and not is_spared
             and has_labels(one.labels, filters.get("label", ()))
         ):
-            yield Local("remove_volume", (one.name,))
+            yield LocalOperation("remove_volume", (one.name,))
             gone.append(one.name)
-    return answer({"VolumesDeleted": gone, "SpaceReclaimed": 0})
+    return json_response({"VolumesDeleted": gone, "SpaceReclaimed": 0})
 
 
 ROUTES: tuple[Route, ...] = (

@@ -27,8 +27,8 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_socket_path
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
-DOCKER = "docker"  # as an address: the one that the docker CLI would use
-DEFAULT_CONTEXT = "default"  # the context that stands for no context: the usual sockets
+DOCKER = "docker"  # this address selects the engine that the docker CLI would use
+DEFAULT_CONTEXT = "default"  # this context selects the usual sockets
 
 
 @exported_by("pyswarm.executors")
@@ -94,7 +94,8 @@ class EngineAddress:
 
     @property
     def is_slow(self) -> bool:
-        """Whether a new connection takes long: by ssh, that is two programs and a login."""
+        """Whether opening a connection is slow, as with ssh, which starts two programs and logs
+        in."""
         return self._parts().scheme == "ssh"
 
     async def dial(self) -> trio.abc.HalfCloseableStream:
@@ -131,7 +132,7 @@ class EngineAddress:
         except BaseException:
             await trio.aclose_forcefully(plain)
             raise
-        return _Secured(stream)
+        return _TlsStream(stream)
 
     def _tls(self) -> ssl.SSLContext | None:
         place = self.certificates
@@ -150,7 +151,7 @@ class EngineAddress:
         return context
 
 
-class _Secured(trio.abc.HalfCloseableStream):
+class _TlsStream(trio.abc.HalfCloseableStream):
     """A TLS stream. trio cannot half-close one, so :meth:`send_eof` ends both directions."""
 
     def __init__(self, stream: trio.SSLStream[trio.SocketStream]) -> None:
@@ -187,12 +188,12 @@ def find_engine(
         return _with_tls(env["DOCKER_HOST"], env)
     name = _context_in_use(env) if address in (None, "", DOCKER) else address
     if name and name != DEFAULT_CONTEXT:
-        if (found := _of_context(name, env)) is not None:
+        if (found := _context_engine(name, env)) is not None:
             return found
         raise InvalidArgument(
             f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
-    tried = list(_usual(env))
+    tried = list(_find_default_socket(env))
     there = [path for path in tried if _is_socket(path)]
     mine = [path for path in there if os.access(path, os.R_OK | os.W_OK)]
     for path in (*mine, *there):
@@ -208,23 +209,25 @@ def _with_tls(text: str, env: Mapping[str, str]) -> EngineAddress:
     verify = bool(env.get("DOCKER_TLS_VERIFY"))
     if not text.startswith("tcp://") or not (verify or env.get("DOCKER_TLS")):
         return EngineAddress(text)
-    return EngineAddress(text, Path(env.get("DOCKER_CERT_PATH") or _config(env)), verify)
+    return EngineAddress(text, Path(env.get("DOCKER_CERT_PATH") or _config_directory(env)), verify)
 
 
-def _config(env: Mapping[str, str]) -> Path:
+def _config_directory(env: Mapping[str, str]) -> Path:
     return Path(env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/")) / ".docker")
 
 
 def _context_in_use(env: Mapping[str, str]) -> str:
-    name = env.get("DOCKER_CONTEXT") or _read(_config(env) / "config.json").get("currentContext")
+    name = env.get("DOCKER_CONTEXT") or _read_json(_config_directory(env) / "config.json").get(
+        "currentContext"
+    )
     return name if isinstance(name, str) else ""
 
 
-def _of_context(name: str, env: Mapping[str, str]) -> EngineAddress | None:
+def _context_engine(name: str, env: Mapping[str, str]) -> EngineAddress | None:
     """Return the engine of a docker context; ``None`` if there is no context of that name."""
-    config = _config(env)
+    config = _config_directory(env)
     directory = hashlib.sha256(name.encode()).hexdigest()
-    meta = _read(config / "contexts" / "meta" / directory / "meta.json")
+    meta = _read_json(config / "contexts" / "meta" / directory / "meta.json")
     try:
         endpoint = meta["Endpoints"]["docker"]  # type: ignore[index]
         host = str(endpoint["Host"])
@@ -236,7 +239,7 @@ def _of_context(name: str, env: Mapping[str, str]) -> EngineAddress | None:
     return EngineAddress(host, certificates if has_tls else None, verify)
 
 
-def _read(path: Path) -> dict[str, object]:
+def _read_json(path: Path) -> dict[str, object]:
     """Return a JSON file of the docker CLI; empty if it is missing or unreadable."""
     try:
         found = json.loads(path.read_bytes())
@@ -254,7 +257,7 @@ def _is_socket(path: Path) -> bool:
         return False
 
 
-def _usual(env: Mapping[str, str]) -> Iterator[Path]:
+def _find_default_socket(env: Mapping[str, str]) -> Iterator[Path]:
     yield Path("/var/run/docker.sock")
     yield Path("/run/podman/podman.sock")
     # Without a login session (cron, su) XDG_RUNTIME_DIR is not set.

@@ -28,7 +28,8 @@ VERSION = (1, 47)
 """The newest API version that this client uses. An older engine gets requests in its own
 version."""
 
-OLDEST = (1, 40)  # Docker's and Podman's of 2019. Older engines cannot mount what tasks need.
+# The version of Docker and Podman in 2019; older engines cannot mount what tasks need.
+OLDEST = (1, 40)
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 """The size limit of an answer that is read as a whole: a list of about ten thousand containers."""
@@ -37,8 +38,8 @@ ANSWER_TIMEOUT_S = 60.0
 """The timeout of an answer that is not a stream. Engines lock a container while they stop or remove
 it."""
 
-QUIET_S = 5.0  # without any answer, before the engine is pinged
-PING_TIMEOUT_S = 10.0  # for the answer to a ping, which costs an engine nothing
+PING_AFTER_S = 5.0  # the engine is pinged after this long without any answer
+PING_TIMEOUT_S = 10.0  # a ping costs an engine almost nothing
 
 
 class EngineRefusal(SwarmError):
@@ -62,7 +63,7 @@ TLS_HINT = (
     "set DOCKER_TLS_VERIFY=1, and DOCKER_CERT_PATH to a directory with ca.pem, cert.pem and key.pem"
 )
 
-KEPT_S = 10.0
+IDLE_CONNECTION_S = 10.0
 """How long an unused connection is kept: one that has broken meanwhile would fail a request."""
 
 Version = tuple[int, ...]
@@ -85,16 +86,18 @@ class EngineClient:
         keeps: bool = False,
     ) -> None:
         self.address = address
-        self._keeps = keeps and address.is_slow
-        self._kept: list[tuple[float, trio.abc.HalfCloseableStream]] = []
+        self._reuses_connections = keeps and address.is_slow
+        self._idle_connections: list[tuple[float, trio.abc.HalfCloseableStream]] = []
         self._oldest, self._newest = oldest, newest
         self._version = ""
-        self._heard_at = 0.0
+        self._last_response_at = 0.0
         self.is_podman: bool = False
         self.lacks: tuple[str, ...] = ()
-        """The limits that the engine cannot set; known with its description."""
+        """The resource limits that the engine cannot set. It is known once the engine has been
+        described."""
         self.has_selinux: bool = False
-        """Whether the engine confines containers with SELinux; known with its description."""
+        """Whether the engine confines containers with SELinux. It is known once the engine has been
+        described."""
         self.api: tuple[int, ...] = ()
         """The API version as numbers; like ``is_podman``, it is known after the first answer."""
 
@@ -107,7 +110,7 @@ class EngineClient:
             async with self._open("GET", "/_ping", b"", {}) as reply:
                 await reply.read(ANSWER_BYTES_MAX)
                 header = reply.headers.get("api-version", "")
-            theirs = _numbers(header)
+            theirs = _parse_version(header)
             if reply.status == 400 and self.address.certificates is None:
                 raise Unavailable(f"the engine at {self.address} requires TLS", hint=TLS_HINT)
             if reply.status != 200 or theirs < self._oldest:
@@ -135,8 +138,8 @@ class EngineClient:
     async def watch(self) -> None:
         """Run until the engine answers no request any more; then raise as :meth:`ping` does."""
         while True:
-            await trio.sleep(QUIET_S)
-            if time.monotonic() - self._heard_at > QUIET_S:
+            await trio.sleep(PING_AFTER_S)
+            if time.monotonic() - self._last_response_at > PING_AFTER_S:
                 await self.ping()
 
     def forget_version(self) -> None:
@@ -184,7 +187,7 @@ class EngineClient:
         value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
         target, data, sent = await self._request(path, query, body, headers)
         async with self._open(method, target, data, sent) as reply:
-            await _check(reply)
+            await _raise_for_status(reply)
             yield reply
 
     async def forward(self, method: str, target: str, body: bytes) -> tuple[int, bytes, str]:
@@ -193,7 +196,7 @@ class EngineClient:
         """
         headers = {"Content-Type": "application/json"} if body else {}
         async with beside(self.watch), self._open(method, target, body, headers) as reply:
-            await _check(reply)
+            await _raise_for_status(reply)
             data = await reply.read(ANSWER_BYTES_MAX)
         return reply.status, data, reply.headers.get("content-type", "")
 
@@ -208,7 +211,7 @@ class EngineClient:
         try:
             reply = await self._exchange(stream, "POST", target, data, sent)
             if reply.status != 101:
-                await _check(reply)
+                await _raise_for_status(reply)
                 # An engine may ignore the upgrade and answer as usual.
                 raise Unavailable(f"the engine did not upgrade the connection: {reply.status}")
             return stream, reply.ahead
@@ -225,7 +228,9 @@ class EngineClient:
     ) -> tuple[str, bytes | AsyncIterable[bytes], dict[str, str]]:
         """Return the target, the body and the headers."""
         target = await self.version() + path
-        given = {name: _word(value) for name, value in (query or {}).items() if value is not None}
+        given = {
+            name: _query_value(value) for name, value in (query or {}).items() if value is not None
+        }
         if given:
             target += "?" + urlencode(given)
         sent = dict(headers or {})
@@ -245,7 +250,7 @@ class EngineClient:
         body: bytes | AsyncIterable[bytes],
         headers: Mapping[str, str],
     ) -> AsyncIterator[Reply]:
-        stream = await self._take_kept() or await self.address.dial()
+        stream = await self._take_idle_connection() or await self.address.dial()
         reply = None
         try:
             reply = await self._exchange(stream, method, target, body, headers)
@@ -255,27 +260,30 @@ class EngineClient:
                 with_unknown_outcome(error)  # the engine may have received the request
             raise
         finally:
-            if self._keeps and reply is not None and reply.is_over:
-                self._kept.append((trio.current_time(), stream))
+            if self._reuses_connections and reply is not None and reply.is_over:
+                self._idle_connections.append((trio.current_time(), stream))
             else:
                 await trio.aclose_forcefully(stream)
 
-    async def _take_kept(self) -> trio.abc.HalfCloseableStream | None:
-        while self._kept and self._kept[0][0] < trio.current_time() - KEPT_S:
-            await trio.aclose_forcefully(self._kept.pop(0)[1])
-        return self._kept.pop()[1] if self._kept else None
+    async def _take_idle_connection(self) -> trio.abc.HalfCloseableStream | None:
+        while (
+            self._idle_connections
+            and self._idle_connections[0][0] < trio.current_time() - IDLE_CONNECTION_S
+        ):
+            await trio.aclose_forcefully(self._idle_connections.pop(0)[1])
+        return self._idle_connections.pop()[1] if self._idle_connections else None
 
     async def connect(self) -> None:
         """Open a connection for the next request if that is slow, so that a timeout for the answer
         does not include it. Raises ``Unavailable``."""
-        if self._keeps:
-            stream = await self._take_kept() or await self.address.dial()
-            self._kept.append((trio.current_time(), stream))
+        if self._reuses_connections:
+            stream = await self._take_idle_connection() or await self.address.dial()
+            self._idle_connections.append((trio.current_time(), stream))
 
     async def aclose(self) -> None:
-        """End the connections that are kept."""
-        while self._kept:
-            await trio.aclose_forcefully(self._kept.pop()[1])
+        """Close the idle connections."""
+        while self._idle_connections:
+            await trio.aclose_forcefully(self._idle_connections.pop()[1])
 
     async def _exchange(
         self,
@@ -285,15 +293,15 @@ class EngineClient:
         body: bytes | AsyncIterable[bytes],
         headers: Mapping[str, str],
     ) -> Reply:
-        kept = {"Connection": "keep-alive"} if self._keeps else {}
+        kept = {"Connection": "keep-alive"} if self._reuses_connections else {}
         sent = {"Host": "docker", **kept, **headers}
         peer = f"the engine at {self.address}"
         reply = await exchange(stream, method, target, sent, body, peer=peer)
-        self._heard_at = time.monotonic()
+        self._last_response_at = time.monotonic()
         return reply
 
 
-async def _check(reply: Reply) -> None:
+async def _raise_for_status(reply: Reply) -> None:
     if reply.status < 400:
         return
     text = await reply.read(ANSWER_BYTES_MAX)
@@ -305,14 +313,14 @@ async def _check(reply: Reply) -> None:
     raise kind(message, reply.status)
 
 
-def _word(value: Any) -> str:
+def _query_value(value: Any) -> str:
     """Return a value as engines, which are written in Go, expect it in a query."""
     if isinstance(value, bool):
         return "true" if value else "false"
     return json.dumps(value) if isinstance(value, (dict, list)) else str(value)
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     parts = version.split(".")
     return tuple(map(int, parts)) if all(part.isdecimal() for part in parts) else ()
 

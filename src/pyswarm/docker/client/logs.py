@@ -23,7 +23,7 @@ import trio
 from pyswarm.agent import LogLine
 from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
-from pyswarm.docker.client.output import Lines, seconds, unix_time
+from pyswarm.docker.client.output import LineAssembler, seconds, unix_time
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.httpclient import Reply
@@ -35,7 +35,7 @@ SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0
 # the limits of one batch of Podman's output, which is checked once
 BATCH_S, BATCH_BYTES = 0.05, 1 << 20
 
-GoesOn = Callable[[], Awaitable[bool]]
+MayContinue = Callable[[], Awaitable[bool]]
 Batches = AsyncGenerator[Iterable[LogLine], None]
 
 
@@ -47,15 +47,17 @@ async def read_lines(
     since: float,
     follow: bool,
     tail: int | None,
-    goes_on: GoesOn | None = None,
+    may_continue: MayContinue | None = None,
 ) -> AsyncGenerator[LogLine, None]:
     """Yield the lines of the log at ``path``, as :meth:`pyswarm.agent.Executor.logs` does. Raises
-    ``EngineRefusal``, and without ``follow`` also ``Unavailable``. ``goes_on`` tells whether more
-    may come though the stream has ended."""
-    log = _Log(client, path, is_terminal, since, tail)
+    ``EngineRefusal``, and without ``follow`` also ``Unavailable``. ``may_continue`` tells whether
+    more may come though the stream has ended."""
+    log = _LogCursor(client, path, is_terminal, since, tail)
     while True:
-        if follow and goes_on is not None:
-            batches = log.follow_podman(goes_on) if client.is_podman else log.follow(goes_on)
+        if follow and may_continue is not None:
+            batches = (
+                log.follow_podman(may_continue) if client.is_podman else log.follow(may_continue)
+            )
         else:
             batches = log.read(follow=follow)
         try:
@@ -77,18 +79,20 @@ async def read_lines(
         yield line
 
 
-class _Log:
+class _LogCursor:
     """A position in one log. Each way to read it continues from there."""
 
     def __init__(
         self, client: EngineClient, path: str, is_terminal: bool, since: float, tail: int | None
     ) -> None:
         self._client, self._since, self.tail = client, since, tail
-        self._size = 0  # of all that was received
-        self._another = partial(_Log, client, path, is_terminal)
+        self._bytes_received = 0  # of all that was received
+        self._new_cursor = partial(_LogCursor, client, path, is_terminal)
         # Podman's own route has frames for terminals too. The other puts times inside their lines.
         self._path = f"/libpod{path}" if client.is_podman else path
-        self.lines = Lines(is_terminal=is_terminal, is_raw=is_terminal and not client.is_podman)
+        self.lines = LineAssembler(
+            is_terminal=is_terminal, is_raw=is_terminal and not client.is_podman
+        )
 
     @asynccontextmanager
     async def _open(self, *, follow: bool) -> AsyncIterator[Reply]:
@@ -105,31 +109,31 @@ class _Log:
         """Yield the lines of one stream."""
         async with self._open(follow=follow) as reply:
             while part := await reply.receive():
-                self._size += len(part)
+                self._bytes_received += len(part)
                 yield self.lines.feed(part)
 
-    async def follow(self, goes_on: GoesOn) -> Batches:
+    async def follow(self, may_continue: MayContinue) -> Batches:
         """Yield lines until the container's end. Raises ``Unavailable`` if they end before it."""
         async with aclosing(self.read(follow=True)) as batches:
             async for batch in batches:
                 yield batch
-        if await goes_on():
+        if await may_continue():
             raise Unavailable("the engine has ended the log of a container that runs")
 
-    async def follow_podman(self, goes_on: GoesOn) -> Batches:
-        """Do the same with Podman."""
+    async def follow_podman(self, may_continue: MayContinue) -> Batches:
+        """Like :meth:`follow`, for Podman's less reliable stream."""
         if self.tail is not None:
             yield await self.read_tail(self.tail)
         reply: Reply | None = None
         data = b""
         async with AsyncExitStack() as stack:
-            while await goes_on():
+            while await may_continue():
                 if reply is not None and not data:
                     raise Unavailable("the engine has ended the log of a container that runs")
                 yield self.lines.feed(data)
                 data = b""
                 with trio.CancelScope() as scope:
-                    async with beside(partial(_cancel_at_end, scope, goes_on)):
+                    async with beside(partial(_cancel_at_end, scope, may_continue)):
                         # Even the head of the answer waits for the first line.
                         reply = reply or await stack.enter_async_context(self._open(follow=True))
                         data = await _receive_batch(reply)
@@ -151,14 +155,14 @@ class _Log:
         """
         frames, size = count + 1, 0
         while True:
-            end = self._another(self._since, frames)
+            end = self._new_cursor(self._since, frames)
             last = await end._read_last(count + 1)
             if len(last) > count:
                 self._since = max(self._since, last[0].time - ROUNDING_S)
-            if len(last) > count or end._size <= size:
+            if len(last) > count or end._bytes_received <= size:
                 break
-            frames, size = 4 * frames, end._size
-        whole = self._another(self._since, None)
+            frames, size = 4 * frames, end._bytes_received
+        whole = self._new_cursor(self._since, None)
         last = await whole._read_last(count)
         last.extend(whole.lines.close() if is_final else ())
         self.lines, self.tail = whole.lines, None
@@ -180,11 +184,11 @@ async def _receive_batch(reply: Reply) -> bytes:
     return bytes(data)
 
 
-async def _cancel_at_end(scope: trio.CancelScope, goes_on: GoesOn) -> None:
+async def _cancel_at_end(scope: trio.CancelScope, may_continue: MayContinue) -> None:
     for pause in backoffs(SILENCE_FIRST_S, SILENCE_MAX_S):
         await trio.sleep(pause)
         with suppress(Unavailable):
-            if not await goes_on():
+            if not await may_continue():
                 scope.cancel()
 
 

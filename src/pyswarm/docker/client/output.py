@@ -40,13 +40,13 @@ class FrameSplitter:
             yield STREAMS.get(kind, "stderr"), piece
 
 
-class Lines:
+class LineAssembler:
     """Joins frames with times to whole lines. An unfinished line waits for its end, also from one
     stream to the next. ``last`` is the time of the last frame, as the engine wrote it."""
 
     def __init__(self, *, is_terminal: bool, is_raw: bool) -> None:
         self._is_terminal, self._is_raw = is_terminal, is_raw
-        self._open: dict[Stream, tuple[str, bytes]] = {}
+        self._unfinished: dict[Stream, tuple[str, bytes]] = {}
         self.last: str = ""
         self._count = 0  # of the frames with that time
         self.resume()
@@ -71,9 +71,9 @@ class Lines:
         """Return the last line, which may have no end."""
         if self._raw:
             yield from self._take("stdout", self._raw)
-        for stream, (time, data) in self._open.items():
+        for stream, (time, data) in self._unfinished.items():
             yield LogLine(stream, seconds(time), data)
-        self._open.clear()
+        self._unfinished.clear()
 
     def _take(self, stream: Stream, piece: bytes) -> Iterator[LogLine]:
         time, _, text = piece.partition(b" ")
@@ -86,11 +86,11 @@ class Lines:
         if at != self.last:
             self.last, self._count, self._repeated = at, 0, 0
         self._count += 1
-        if stream in self._open:
-            at, before = self._open.pop(stream)
+        if stream in self._unfinished:
+            at, before = self._unfinished.pop(stream)
             text = before + text
         if not text.endswith(b"\n"):
-            self._open[stream] = at, text
+            self._unfinished[stream] = at, text
             return
         text = text[:-1]
         yield LogLine(stream, seconds(at), text.removesuffix(b"\r") if self._is_terminal else text)
@@ -103,8 +103,8 @@ def seconds(text: str) -> float:
 
 
 def unix_time(text: str) -> str:
-    """Do the same, but return all digits as a string (``1706695200.123456789``), which a float
-    would round."""
+    """Like :func:`seconds`, but return all digits as a string (``1706695200.123456789``), since a
+    float would round them."""
     head, dot, rest = text.partition(".")
     digits = rest[: len(rest) - len(rest.lstrip("0123456789"))] if dot else ""
     zone = rest[len(digits) :] if dot else ""

@@ -53,10 +53,10 @@ async def dial_ssh(parts: SplitResult) -> trio.abc.HalfCloseableStream:
         stderr=subprocess.PIPE,
         start_new_session=True,  # no terminal: ssh cannot prompt, and Ctrl-C does not end it
     )
-    return _Piped(process)
+    return _ProcessStream(process)
 
 
-class _Piped(trio.abc.HalfCloseableStream):
+class _ProcessStream(trio.abc.HalfCloseableStream):
     """A byte stream over a process's standard input and output."""
 
     def __init__(self, process: trio.Process) -> None:
@@ -69,7 +69,7 @@ class _Piped(trio.abc.HalfCloseableStream):
         try:
             await self._in.send_all(data)
         except trio.BrokenResourceError:
-            await self._complain()
+            await self._raise_ssh_error()
             raise
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -78,11 +78,11 @@ class _Piped(trio.abc.HalfCloseableStream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         data = await self._out.receive_some(max_bytes)
         if not data:
-            await self._complain()
+            await self._raise_ssh_error()
         self._has_answered = self._has_answered or bool(data)
         return data
 
-    async def _complain(self) -> None:
+    async def _raise_ssh_error(self) -> None:
         """Raise the message of ssh, or of docker on the other host."""
         if self._has_answered or self._process.stderr is None:
             return

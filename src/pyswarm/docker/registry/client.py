@@ -51,19 +51,20 @@ TIMEOUT_S = 10.0  # for all requests about one image: half of a command's timeou
 LOOPBACK = ("127.0.0.0/8", "::1/128", "localhost")
 """The hosts that may be asked over plain HTTP, as in Docker's engine."""
 
-LISTS = (
+MANIFEST_LIST_TYPES = (
     "application/vnd.oci.image.index.v1+json",
     "application/vnd.docker.distribution.manifest.list.v2+json",
 )
-MANIFESTS = (
-    *LISTS,
+MANIFEST_TYPES = (
+    *MANIFEST_LIST_TYPES,
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.docker.distribution.manifest.v2+json",
 )
 DIGEST = "docker-content-digest"
 
-KNOWN_MAX = 256  # resolved images in the cache
-PLATFORM_SHARE = 0.3  # of the timeout, for an image's configuration: the digest matters more
+CACHED_IMAGES_MAX = 256  # resolved images in the cache
+# The share of the timeout for an image's configuration, which matters less than the digest.
+PLATFORM_SHARE = 0.3
 
 _BLOB_DIGEST = pattern(r"[a-z0-9]+:[0-9a-f]+")
 _PARAMETER = pattern(r'(\w+)="((?:[^"\\]|\\.)*)"')
@@ -121,7 +122,7 @@ class RegistryClient:
         self._insecure = tuple(insecure)
         self._tls = tls
         self._timeout_s = timeout_s
-        self._known: dict[str, ResolvedImage] = {}  # by the tag's URL
+        self._cache: dict[str, ResolvedImage] = {}  # by the tag's URL
 
     async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
         """Return the current digest of ``image``, and its platforms, if the registry names them.
@@ -141,25 +142,25 @@ class RegistryClient:
 
         async def ask(url: str) -> ResolvedImage | SwarmError:
             scope = f"repository:{image.path}:pull"
-            asking = _Asking(credentials, self._context(url, plain), plain, scope=scope)
-            with _about("Head", url):
-                return await self._manifest(asking, url)
+            request = _RegistryRequest(credentials, self._context(url, plain), plain, scope=scope)
+            with _with_url_in_errors("Head", url):
+                return await self._manifest(request, url)
 
         found = await _over_tls_first(ask, host + path, plain)
         if isinstance(found, SwarmError):
             raise found
         return found
 
-    async def _manifest(self, asking: _Asking, url: str) -> ResolvedImage | SwarmError:
+    async def _manifest(self, request: _RegistryRequest, url: str) -> ResolvedImage | SwarmError:
         """Return the image at ``url``. The error for a bad answer is returned and not raised, since
         it is no reason to ask again without TLS."""
-        headers, known = {"Accept": ", ".join(MANIFESTS)}, self._known.pop(url, None)
+        headers, known = {"Accept": ", ".join(MANIFEST_TYPES)}, self._cache.pop(url, None)
         if known is not None:
-            now = await asking.ask(url, headers, method="HEAD")
+            now = await request.ask(url, headers, method="HEAD")
             if now.status == 200 and now.headers.get(DIGEST) == known.digest:
-                self._known[url] = known
+                self._cache[url] = known
                 return known
-        answer = await asking.ask(url, headers)
+        answer = await request.ask(url, headers)
         if answer.status != 200:
             return _refusal(answer)
         digest = f"sha256:{hashlib.sha256(answer.body).hexdigest()}"
@@ -168,14 +169,14 @@ class RegistryClient:
             return Unavailable(f"the manifest does not match its digest {reported}")
         media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
         platforms = _platforms(answer)
-        if media_type not in LISTS:
+        if media_type not in MANIFEST_LIST_TYPES:
             with trio.move_on_after(self._timeout_s * PLATFORM_SHARE):
-                platforms = await _platform_in_config(asking, url, headers, answer)
+                platforms = await _platform_in_config(request, url, headers, answer)
         found = ResolvedImage(reported, platforms, media_type, len(answer.body))
         if DIGEST in answer.headers:
-            self._known[url] = found
-            if len(self._known) > KNOWN_MAX:
-                del self._known[next(iter(self._known))]
+            self._cache[url] = found
+            if len(self._cache) > CACHED_IMAGES_MAX:
+                del self._cache[next(iter(self._cache))]
         return found
 
     def _is_insecure(self, host: str) -> bool:
@@ -216,14 +217,14 @@ class RegistryClient:
         raise Unavailable(f'Get "https://{host}/v2/": context deadline exceeded')
 
     async def _login(self, url: str, credentials: Credentials, plain: bool) -> str:
-        asking = _Asking(credentials, self._context(url, plain), plain, offline=True)
-        with _about("Get", url):
-            answer = await asking.ask(url, {})
+        request = _RegistryRequest(credentials, self._context(url, plain), plain, offline=True)
+        with _with_url_in_errors("Get", url):
+            answer = await request.ask(url, {})
         if answer.status != 200:
             kind = Unauthenticated if answer.status == 401 else Unavailable
             what = f"{answer.status} {_reason(answer.status)}".rstrip()
             raise kind(f"login attempt to {url} failed with status: {what}")
-        return asking.identity_token
+        return request.identity_token
 
 
 async def _over_tls_first(ask: Callable[[str], Awaitable[T]], place: str, plain: bool) -> T:
@@ -237,7 +238,7 @@ async def _over_tls_first(ask: Callable[[str], Awaitable[T]], place: str, plain:
 
 
 @contextmanager
-def _about(method: str, url: str) -> Iterator[None]:
+def _with_url_in_errors(method: str, url: str) -> Iterator[None]:
     """Add the address to errors that lack it, in dockerd's wording."""
     try:
         yield
@@ -247,7 +248,7 @@ def _about(method: str, url: str) -> Iterator[None]:
         raise type(error)(f'{method} "{url}": {error.message}') from error
 
 
-class _Asking:
+class _RegistryRequest:
     """One request to a registry, repeated with an authorization if it requires one."""
 
     def __init__(
@@ -271,15 +272,17 @@ class _Asking:
         self, url: str, headers: dict[str, str], *, method: str = "GET"
     ) -> RegistryResponse:
         """Return the registry's final answer."""
-        answer = await self._ask_host(url, headers, method)
+        answer = await self._send_to_host(url, headers, method)
         # An anonymous answer says nothing about the credentials of a login.
         if answer.status != 401 or not answer.foreign_url or self._offline:
             return answer
-        anonymous = _Asking(Credentials(), self._tls, self._plain, scope=self._scope)
+        anonymous = _RegistryRequest(Credentials(), self._tls, self._plain, scope=self._scope)
         public = {name: value for name, value in headers.items() if name != "Authorization"}
-        return await anonymous._ask_host(answer.foreign_url, public, method)
+        return await anonymous._send_to_host(answer.foreign_url, public, method)
 
-    async def _ask_host(self, url: str, headers: dict[str, str], method: str) -> RegistryResponse:
+    async def _send_to_host(
+        self, url: str, headers: dict[str, str], method: str
+    ) -> RegistryResponse:
         """Fetch ``url``, and answer a challenge only if it comes from that URL's own host."""
         credentials = self._credentials
         if credentials.registry_token:
@@ -300,8 +303,8 @@ class _Asking:
             return answer
         return await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
 
-    async def _token(self, wanted: dict[str, str]) -> str:
-        answer = await self._ask_for_token(wanted)
+    async def _token(self, challenge: dict[str, str]) -> str:
+        answer = await self._request_token(challenge)
         if answer.status != 200:
             raise _refusal(answer)
         try:
@@ -314,10 +317,10 @@ class _Asking:
             raise Unavailable("authorization server did not include a token in the response")
         return token
 
-    async def _ask_for_token(self, wanted: dict[str, str]) -> RegistryResponse:
-        credentials, realm = self._credentials, wanted.get("realm", "")
-        query = {"service": wanted.get("service", "")}
-        if scope := wanted.get("scope") or self._scope:
+    async def _request_token(self, challenge: dict[str, str]) -> RegistryResponse:
+        credentials, realm = self._credentials, challenge.get("realm", "")
+        query = {"service": challenge.get("service", "")}
+        if scope := challenge.get("scope") or self._scope:
             query["scope"] = scope
         if credentials.identity_token:
             form = {**query, "grant_type": "refresh_token", "client_id": "pyswarm"}
@@ -371,13 +374,13 @@ def _error_message(answer: RegistryResponse) -> str:
 
 
 async def _platform_in_config(
-    asking: _Asking, url: str, headers: dict[str, str], manifest: RegistryResponse
+    request: _RegistryRequest, url: str, headers: dict[str, str], manifest: RegistryResponse
 ) -> tuple[Platform, ...]:
     """Return the platform of a single-platform image, which only its configuration names."""
     with suppress(SwarmError, ValueError, LookupError, TypeError):
         digest = json.loads(manifest.body)["config"]["digest"]
         if _BLOB_DIGEST.fullmatch(digest):
-            blob = await asking.ask(f"{url.rpartition('/manifests/')[0]}/blobs/{digest}", headers)
+            blob = await request.ask(f"{url.rpartition('/manifests/')[0]}/blobs/{digest}", headers)
             config = json.loads(blob.body)
             if blob.status == 200 and config["os"] not in ("", "unknown"):
                 return (Platform(str(config["os"]), str(config["architecture"])),)
@@ -386,7 +389,7 @@ async def _platform_in_config(
 
 def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
     """Return the platforms in a list of manifests."""
-    if answer.headers.get("content-type", "").partition(";")[0] not in LISTS:
+    if answer.headers.get("content-type", "").partition(";")[0] not in MANIFEST_LIST_TYPES:
         return ()
     try:
         entries = [entry.get("platform") or {} for entry in json.loads(answer.body)["manifests"]]

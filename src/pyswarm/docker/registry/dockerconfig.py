@@ -23,7 +23,7 @@ from pyswarm.model.auth import AUTH_KEYS, auth_header
 from pyswarm.model.images import HUB, ImageReference
 
 HUB_KEY = "https://index.docker.io/v1/"  # what the CLI calls Docker Hub in its configuration
-HELPER_S = 30.0  # how long a helper may take; some ask a cloud, or a person
+HELPER_TIMEOUT_S = 30.0  # how long a helper may take; some ask a cloud, or a person
 TOKEN_USER = "<token>"  # the name that helpers return with an identity token
 
 
@@ -38,17 +38,17 @@ async def docker_credentials(
     domains = dict.fromkeys(ImageReference.parse(image).domain for image in images)
     folder = env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/"), ".docker")
     text = await trio.to_thread.run_sync(_read, Path(folder, "config.json"))
-    config = _parsed(text, str(Path(folder, "config.json")))
-    given = _parsed(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
+    config = _parse(text, str(Path(folder, "config.json")))
+    given = _parse(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
     found, warnings = {}, []
     for domain in domains:
         key = HUB_KEY if domain == HUB else domain
-        credentials = _in_file(given, key)
+        credentials = _entry_in_file(given, key)
         if credentials is None and (helper := _helper(config, key)):
-            credentials, warning = await _ask_helper(helper, key, env)
+            credentials, warning = await _run_helper(helper, key, env)
             warnings += [warning] if warning else []
         elif credentials is None:
-            credentials = _in_file(config, key)
+            credentials = _entry_in_file(config, key)
         if credentials is not None:
             found[domain] = _header(credentials, key)
     return found, tuple(warnings)
@@ -63,7 +63,7 @@ def _read(path: Path) -> str:
         raise InvalidArgument(f"{path} cannot be read: {type(error).__name__}") from None
 
 
-def _parsed(text: str, place: str) -> Mapping[str, Any]:
+def _parse(text: str, place: str) -> Mapping[str, Any]:
     try:
         found = json.loads(text) if text.strip() else {}
     except ValueError:
@@ -82,7 +82,7 @@ def _helper(config: Mapping[str, Any], key: str) -> str:
     return str(_section(config, "credHelpers").get(key) or config.get("credsStore") or "")
 
 
-def _in_file(config: Mapping[str, Any], key: str) -> Credentials | None:
+def _entry_in_file(config: Mapping[str, Any], key: str) -> Credentials | None:
     """Return the registry's entry, whose key has a scheme and a path if older clients wrote it."""
     auths = _section(config, "auths")
     entry = auths.get(key)
@@ -108,14 +108,14 @@ def _host(name: str) -> str:
     return name.removeprefix("https://").removeprefix("http://").partition("/")[0]
 
 
-async def _ask_helper(
+async def _run_helper(
     helper: str, key: str, env: Mapping[str, str]
 ) -> tuple[Credentials | None, str]:
     """Return the answer of ``docker-credential-HELPER get``, or None if it has none, with a warning
     if the helper failed."""
     program = f"docker-credential-{helper}"
     try:
-        with trio.fail_after(HELPER_S):
+        with trio.fail_after(HELPER_TIMEOUT_S):
             done = await trio.run_process(
                 [program, "get"],
                 stdin=key.encode(),

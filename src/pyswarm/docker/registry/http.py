@@ -49,7 +49,7 @@ async def fetch(
     """
     sent, first = dict(headers or {}), url
     for _ in range(REDIRECTS_MAX):
-        answer = await _once(url, method, sent, body, tls, may_be_plain)
+        answer = await _fetch_once(url, method, sent, body, tls, may_be_plain)
         location = answer.headers.get("location")
         if answer.status not in (301, 302, 303, 307, 308) or not location:
             return answer if _is_same_host(first, url) else attrs.evolve(answer, foreign_url=url)
@@ -68,7 +68,7 @@ def _is_same_host(url: str, target: str) -> bool:
     return new.netloc.lower() == old.netloc.lower() and new.scheme in (old.scheme, "https")
 
 
-async def _once(
+async def _fetch_once(
     url: str,
     method: str,
     headers: Mapping[str, str],
@@ -91,7 +91,7 @@ async def _once(
             stream = await _connect(proxy or parts, None if proxy else tls, stack)
             if proxy is not None and parts.scheme == "https":
                 await _open_tunnel(stream, proxy, parts)
-                stream = await _secure(stream, parts, tls)
+                stream = await _start_tls(stream, parts, tls)
             elif proxy is not None:
                 target, sent = f"http://{parts.netloc}{target}", sent | authorization(proxy)
             reply = await exchange(stream, method, target, sent, body, peer=parts.netloc)
@@ -108,12 +108,12 @@ async def _connect(
     try:
         plain = await trio.open_tcp_stream(parts.hostname, port_of(parts))
     except (OSError, ValueError) as error:
-        raise Unavailable(_why_not_reached(error, parts)) from error
+        raise Unavailable(_connect_error_message(error, parts)) from error
     await stack.enter_async_context(plain)
-    return plain if parts.scheme == "http" else await _secure(plain, parts, tls)
+    return plain if parts.scheme == "http" else await _start_tls(plain, parts, tls)
 
 
-async def _secure(
+async def _start_tls(
     plain: trio.abc.Stream, parts: SplitResult, tls: ssl.SSLContext | None
 ) -> trio.abc.Stream:
     context = tls or ssl.create_default_context()
@@ -141,7 +141,7 @@ def _unavailable(method: str, url: str, why: str) -> Unavailable:
     return Unavailable(f'{method.capitalize()} "{url.partition("?")[0]}": {why}')
 
 
-def _why_not_reached(error: BaseException, parts: SplitResult) -> str:
+def _connect_error_message(error: BaseException, parts: SplitResult) -> str:
     cause = cause_of(error)
     if isinstance(cause, socket.gaierror):
         return f"dial tcp: lookup {parts.hostname}: no such host"

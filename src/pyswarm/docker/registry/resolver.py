@@ -51,7 +51,7 @@ class ImageResolver(Protocol):
 
 
 @runtime_checkable
-class Registries(Protocol):
+class LoginResolver(Protocol):
     """A resolver that can also try credentials. ``auth`` is the value of ``X-Registry-Auth``."""
 
     async def login(self, server: str, auth: str, /) -> str:
@@ -87,7 +87,7 @@ async def pin(
         warning = f"unable to pin image {image} to digest: {error}"
         logger.warning("%s", warning)
         return spec, warning
-    return _pinned(spec, pinned, resolved.platforms), ""
+    return _with_pinned_image(spec, pinned, resolved.platforms), ""
 
 
 def keep_pinned(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec | None:
@@ -101,10 +101,12 @@ def keep_pinned(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec | None:
         return None
     if wanted.digest or not known.digest or not wanted.names_same_as(known):
         return None
-    return _pinned(spec, old.image, current.task.placement.platforms)
+    return _with_pinned_image(spec, old.image, current.task.placement.platforms)
 
 
-def _pinned(spec: ServiceSpec, image: str, platforms: tuple[Platform, ...]) -> ServiceSpec:
+def _with_pinned_image(
+    spec: ServiceSpec, image: str, platforms: tuple[Platform, ...]
+) -> ServiceSpec:
     spec, placement = with_container(spec, image=image), spec.task.placement
     if placement.platforms or not platforms:
         return spec

@@ -14,7 +14,8 @@ from pyswarm.errors import Unavailable
 
 RETRY_S = 0.5
 
-KNOWN_MAX = 1000  # events remembered to skip repeated ones: more than engines send in a second
+# Events remembered to skip repeated ones: more than engines send in a second.
+SEEN_EVENTS_MAX = 1000
 
 
 async def engine_events(
@@ -27,7 +28,7 @@ async def engine_events(
     """
     asked, began = dict(query), 0 if "since" in query else time.time_ns()
     before, last = 0, began
-    known: deque[Mapping[str, Any]] = deque(maxlen=KNOWN_MAX)
+    known: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
     while True:
         try:
             async with client.open("GET", "/events", asked) as reply:

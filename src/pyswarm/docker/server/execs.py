@@ -26,27 +26,28 @@ ID_BYTES = 32
 # the most commands that are remembered; a running one is never forgotten, so this also limits how
 # many can run
 EXECS_MAX = 256
-FORGET_S = 600.0  # clients ask for the exit code at once; Docker forgets within a few minutes, too
+# Clients ask for the exit code at once; Docker forgets within a few minutes, too.
+RETENTION_S = 600.0
 
 
 @attrs.define(eq=False)
-class _Known:
+class _ExecRecord:
     id: str
     task_id: str
     container_id: str
     command: Command
     idle_since: float  # when it was created, or was seen to be over
-    has_begun: bool = False
-    failed: int | None = None  # the exit code of a command that could not start
+    has_started: bool = False
+    start_error_code: int | None = None  # the exit code of a command that could not start
     execution: Execution | None = None
 
     @property
     def exit_code(self) -> int | None:
-        return self.execution.exit_code if self.execution is not None else self.failed
+        return self.execution.exit_code if self.execution is not None else self.start_error_code
 
     @property
-    def runs(self) -> bool:
-        return self.has_begun and self.exit_code is None
+    def is_running(self) -> bool:
+        return self.has_started and self.exit_code is None
 
 
 class Execs:
@@ -56,22 +57,22 @@ class Execs:
         self._executor = executor
         self._clock = clock
         self._entropy = entropy
-        self._known: dict[str, _Known] = {}
+        self._records: dict[str, _ExecRecord] = {}
 
     def create(self, task_id: str, container_id: str, command: Command) -> str:
         """Create a command; return its id. Raises ``Unimplemented`` if tasks are not processes."""
-        self._runner()
-        self._forget()
-        if len(self._known) >= EXECS_MAX:
+        self._command_executor()
+        self._expire_records()
+        if len(self._records) >= EXECS_MAX:
             self._make_room()
         id = self._entropy(ID_BYTES).hex()
-        self._known[id] = _Known(id, task_id, container_id, command, self._clock.monotonic())
+        self._records[id] = _ExecRecord(id, task_id, container_id, command, self._clock.monotonic())
         return id
 
     def show(self, id: str) -> Exec | None:
         """Return a command's state; None if it is unknown or forgotten."""
-        self._forget()
-        one = self._known.get(id)
+        self._expire_records()
+        one = self._records.get(id)
         if one is None:
             return None
         return Exec(
@@ -79,15 +80,15 @@ class Execs:
             task_id=one.task_id,
             container_id=one.container_id,
             command=one.command,
-            has_begun=one.has_begun,
+            has_started=one.has_started,
             exit_code=one.exit_code,
             pid=one.execution.pid if one.execution is not None else 0,
         )
 
     async def start(self, id: str) -> None:
         """Start a command without attached streams. Raises ``Refused``."""
-        one = self._known[id]
-        one.has_begun = True
+        one = self._records[id]
+        one.has_started = True
         quiet = attrs.evolve(one.command, tty=False, stdin=False, stdout=False, stderr=False)
         try:
             await self._launch(one, quiet)
@@ -96,56 +97,56 @@ class Execs:
                 raise
             raise Refused(400, problem.message) from None
 
-    def run(self, ask: RunExec) -> ExecStreams:
+    def run(self, operation: RunExec) -> ExecStreams:
         """Start a command with attached streams, and return them."""
-        one = self._known[ask.exec_id]
-        one.has_begun = True
-        size = ask.size if all(ask.size) else one.command.size
+        one = self._records[operation.exec_id]
+        one.has_started = True
+        size = operation.size if all(operation.size) else one.command.size
         return ExecStreams(one, lambda: self._launch(one, attrs.evolve(one.command, size=size)))
 
     def resize(self, id: str, rows: int, columns: int) -> None:
         """Resize the terminal."""
-        execution = self._known[id].execution
+        execution = self._records[id].execution
         if execution is not None:
             execution.resize(rows, columns)
 
     # -- inside
 
-    def _runner(self) -> RunsCommands:
+    def _command_executor(self) -> RunsCommands:
         executor = self._executor()
         if not isinstance(executor, RunsCommands):
             raise Unimplemented("exec: tasks of this node are not processes")
         return executor
 
-    async def _launch(self, one: _Known, command: Command) -> Execution:
+    async def _launch(self, one: _ExecRecord, command: Command) -> Execution:
         try:
-            one.execution = await self._runner().execute(one.task_id, command)
+            one.execution = await self._command_executor().execute(one.task_id, command)
         except BaseException as problem:
             code = problem.exit_code if isinstance(problem, TaskFailed) else 0
-            one.failed = code or CANNOT_RUN
+            one.start_error_code = code or CANNOT_RUN
             raise
         return one.execution
 
-    def _forget(self) -> None:
+    def _expire_records(self) -> None:
         now = self._clock.monotonic()
-        for one in list(self._known.values()):
-            if one.runs:
+        for one in list(self._records.values()):
+            if one.is_running:
                 one.idle_since = now
-            elif one.idle_since + FORGET_S <= now:
-                del self._known[one.id]
+            elif one.idle_since + RETENTION_S <= now:
+                del self._records[one.id]
 
     def _make_room(self) -> None:
-        oldest = next((one for one in self._known.values() if not one.runs), None)
+        oldest = next((one for one in self._records.values() if not one.is_running), None)
         if oldest is None:
             raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
-        del self._known[oldest.id]
+        del self._records[oldest.id]
 
 
 class ExecStreams:
     """The streams of a command: an asynchronous iterator over its output, which accepts input."""
 
-    def __init__(self, one: _Known, launch: Callable[[], Awaitable[Execution]]) -> None:
-        self._one = one
+    def __init__(self, one: _ExecRecord, launch: Callable[[], Awaitable[Execution]]) -> None:
+        self._record = one
         self._launch = launch
         self._execution: Execution | None = None
         self._launched = trio.Event()
@@ -176,5 +177,5 @@ class ExecStreams:
         """Close the streams. The command may continue, unless it never started."""
         if self._execution is not None:
             self._execution.close()
-        elif self._one.failed is None:
-            self._one.failed = CANNOT_RUN
+        elif self._record.start_error_code is None:
+            self._record.start_error_code = CANNOT_RUN

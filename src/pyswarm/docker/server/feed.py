@@ -14,7 +14,7 @@ from typing import Self
 import trio
 
 from pyswarm.docker.api.host_operations import HostRefusal
-from pyswarm.docker.api.operations import Follow
+from pyswarm.docker.api.operations import FollowCommits
 from pyswarm.env import Clock
 from pyswarm.errors import Compacted
 from pyswarm.sdk import Member
@@ -28,13 +28,15 @@ class CommitFeed:
     """An asynchronous iterator over commits. Raises ``Compacted`` for a reader that is too slow,
     and after a snapshot replaced the store."""
 
-    def __init__(self, member: Callable[[], Member], ask: Follow, clock: Clock) -> None:
+    def __init__(
+        self, member: Callable[[], Member], operation: FollowCommits, clock: Clock
+    ) -> None:
         self._member = member
-        self._ask = ask
+        self._operation = operation
         self._clock = clock
-        self._since = ask.since
+        self._since = operation.since
         self._opened_at = clock.realtime()
-        self._until = math.inf if ask.until is None else ask.until
+        self._until = math.inf if operation.until is None else operation.until
         self._store: Store | None = None
         self._watch: Watch | None = None
         self._ready: deque[Commit] = deque()
@@ -44,7 +46,7 @@ class CommitFeed:
 
     async def __anext__(self) -> Commit:
         while not self._ready:
-            member = self._current()
+            member = self._current_manager()
             self._take(member)
             if self._ready:
                 break
@@ -63,16 +65,16 @@ class CommitFeed:
 
     async def aclose(self) -> None:
         """End the watch."""
-        self._drop()
+        self._close_watch()
 
-    def _current(self) -> Member | None:
+    def _current_manager(self) -> Member | None:
         """Return the running node if it is a manager."""
         try:
             member = self._member()
         except HostRefusal:
             member = None
         if member is None or member.node.halted is not None:
-            self._drop()
+            self._close_watch()
             return None
         return member
 
@@ -84,7 +86,7 @@ class CommitFeed:
             if self._since is None and member.is_catching_up:
                 self._since = self._opened_at  # it is about to apply older commits too
             after = store.version if self._since is None else store.compacted
-            self._store, self._watch = store, store.watch(after, self._ask.kinds)
+            self._store, self._watch = store, store.watch(after, self._operation.kinds)
         elif store is not self._store:
             raise Compacted(
                 "a snapshot replaced the store", hint="list the objects and start a new watch"
@@ -92,7 +94,7 @@ class CommitFeed:
         begin = self._since or 0.0
         self._ready.extend(one for one in self._watch.take() if one.stamp >= begin)
 
-    def _drop(self) -> None:
+    def _close_watch(self) -> None:
         if self._watch is not None:
             self._watch.close()
         self._watch = self._store = None

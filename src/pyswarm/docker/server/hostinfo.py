@@ -18,7 +18,7 @@ NANO = 1_000_000_000
 UNIFIED_CGROUPS = Path("/sys/fs/cgroup/cgroup.controllers")  # only cgroups v2 have this file
 
 
-def read_facts(
+def read_host_info(
     description: NodeDescription, root_dir: Path, version: str, clock: Clock
 ) -> HostInfo:
     """Return the current description of the host."""

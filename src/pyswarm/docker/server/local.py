@@ -28,7 +28,7 @@ from pyswarm.agent.abilities import (
 from pyswarm.docker.api import local, operations
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.local import Processes
+from pyswarm.docker.api.local import ProcessListing
 from pyswarm.docker.server.execs import Execs
 from pyswarm.env import Clock, Entropy, system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
@@ -41,7 +41,7 @@ from pyswarm.templating import expand_task
 
 NAME_BYTES = 32  # the length of the random name of an unnamed volume, as in Docker
 SAMPLE_S = 1.0  # the interval between two samples of a task's usage, as in Docker
-HIDDEN = (TaskState.REJECTED, TaskState.ORPHANED)
+NEVER_STARTED = (TaskState.REJECTED, TaskState.ORPHANED)
 """States of tasks that never started on their node."""
 
 
@@ -67,12 +67,12 @@ class LocalNode:
             return True
         return False
 
-    async def answer(self, ask: operations.Local) -> Any:
-        """Return the answer to ``ask``. Raises the executor's errors."""
-        if ask.verb == "networks":
+    async def answer(self, operation: operations.LocalOperation) -> Any:
+        """Return the answer to ``operation``. Raises the executor's errors."""
+        if operation.verb == "networks":
             return self.networks()
         executor = self._executor()
-        match ask.verb, ask.arguments:
+        match operation.verb, operation.arguments:
             case "containers", ():
                 return local.Containers(self._clock.realtime(), self.containers())
             case "signal", (task_id, name):
@@ -98,7 +98,7 @@ class LocalNode:
             case "resize_exec", (exec_id, rows, columns):
                 self.execs.resize(exec_id, rows, columns)
             case "remove_volume", (name,):
-                await _volumes_needed(executor).remove_volume(name)
+                await _require_volumes(executor).remove_volume(name)
         return None
 
     def networks(self) -> local.AttachedNetworks:
@@ -117,7 +117,7 @@ class LocalNode:
 
     # -- containers
 
-    def counted(self, facts: HostInfo) -> HostInfo:
+    def with_counts(self, facts: HostInfo) -> HostInfo:
         """Return the facts with the numbers of containers and images, and the executor's mode."""
         found = self.containers()
         running = sum(1 for one in found if one.task.state is TaskState.RUNNING)
@@ -143,8 +143,8 @@ class LocalNode:
             life = node.bridge.lives.of(task_id)
             if task is None or task.spec.container is None or life.is_removed:
                 continue
-            if status.state >= TaskState.READY and status.state not in HIDDEN:
-                found.append(_container(node, _filled(node, task, status)))
+            if status.state >= TaskState.READY and status.state not in NEVER_STARTED:
+                found.append(_container(node, _expand_task(node, task, status)))
         found.sort(key=lambda one: (one.created_at, one.task.created_at, one.task.id), reverse=True)
         return tuple(found)
 
@@ -172,7 +172,9 @@ class LocalNode:
         if member is not None:
             member.node.bridge.lives.removed(task_id)
 
-    async def _processes(self, executor: Executor, task_id: str, arguments: str) -> local.Processes:
+    async def _processes(
+        self, executor: Executor, task_id: str, arguments: str
+    ) -> local.ProcessListing:
         if not isinstance(executor, ListsProcesses):
             raise Unimplemented("tasks of this node are not processes")
         return await list_processes(await executor.processes(task_id), arguments)
@@ -184,18 +186,18 @@ class LocalNode:
     ) -> Volume:
         name = name or secrets.token_hex(NAME_BYTES)
         try:
-            await _volumes_needed(executor).create_volume(name, labels, options)
+            await _require_volumes(executor).create_volume(name, labels, options)
         except SwarmError as problem:
             raise InvalidArgument(problem.message) from None
         return next(one for one in await volumes_of(executor) if one.name == name)
 
     # -- streams
 
-    async def lines(self, ask: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
+    async def lines(self, operation: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
         """Yield the output of a task on this node."""
-        requested = ask.options
+        requested = operation.options
         lines = self._executor().logs(
-            ask.task_id, since=requested.since, follow=requested.follow, tail=requested.tail
+            operation.task_id, since=requested.since, follow=requested.follow, tail=requested.tail
         )
         with suppress(TaskGone):
             async with aclosing(lines) as open_lines:
@@ -206,21 +208,21 @@ class LocalNode:
                         yield line
 
     async def usage(
-        self, ask: operations.WatchUsage
-    ) -> AsyncGenerator[tuple[local.Sample | None, local.Sample | None], None]:
+        self, operation: operations.WatchUsage
+    ) -> AsyncGenerator[tuple[local.UsageSample | None, local.UsageSample | None], None]:
         """Yield the resource usage of a task on this node, every second."""
         before = now = None
-        while (sample := await self._sample(ask.task_id)) is not None:
+        while (sample := await self._sample(operation.task_id)) is not None:
             before, now = now, sample
-            if before is not None or not ask.is_primed:
+            if before is not None or not operation.is_primed:
                 yield before, now
-                if ask.once:
+                if operation.once:
                     return
             await trio.sleep(SAMPLE_S)
-        if ask.once:
+        if operation.once:
             yield None, now  # it has ended meanwhile
 
-    async def _sample(self, task_id: str) -> local.Sample | None:
+    async def _sample(self, task_id: str) -> local.UsageSample | None:
         """Return a sample of a task's usage; None if the task does not run."""
         try:
             usage = await self._executor().stats(task_id)
@@ -228,7 +230,7 @@ class LocalNode:
             return None
         if not usage.processes:
             return None
-        return local.Sample(
+        return local.UsageSample(
             at=self._clock.realtime(),
             cpu_seconds=usage.cpu_seconds,
             memory_bytes=usage.memory_bytes,
@@ -236,17 +238,17 @@ class LocalNode:
             host_cpu_seconds=host_cpu_seconds(),
         )
 
-    async def end(self, ask: operations.AwaitEnd) -> AsyncGenerator[int, None]:
+    async def end(self, operation: operations.WaitForExit) -> AsyncGenerator[int, None]:
         """Wait for the end of a task on this node; yield its exit code."""
         member = self._node()
-        status = member.node.machine.agent.status(ask.task_id) if member is not None else None
+        status = member.node.machine.agent.status(operation.task_id) if member is not None else None
         try:
-            yield (await self._executor().wait(ask.task_id)).code
+            yield (await self._executor().wait(operation.task_id)).code
         except TaskGone:
             yield status.exit_code if status is not None else 0
 
 
-def _filled(node: RunningNode, task: Task, status: Any) -> Task:
+def _expand_task(node: RunningNode, task: Task, status: Any) -> Task:
     """Return the task with its placeholders expanded, and its status on this node."""
     with suppress(SwarmError):
         task = expand_task(task, node.machine.agent.description)
@@ -299,7 +301,7 @@ async def volumes_of(executor: Executor) -> tuple[Volume, ...]:
     return tuple(attrs.evolve(one, in_use=one.name in in_use) for one in await executor.volumes())
 
 
-def _volumes_needed(executor: Executor) -> HasVolumes:
+def _require_volumes(executor: Executor) -> HasVolumes:
     if not isinstance(executor, HasVolumes):
         raise Unimplemented("tasks of this node have no volumes")
     return executor
@@ -308,7 +310,7 @@ def _volumes_needed(executor: Executor) -> HasVolumes:
 PS_TIMEOUT_S = 10.0
 
 
-async def list_processes(pids: Sequence[int], arguments: str) -> Processes:
+async def list_processes(pids: Sequence[int], arguments: str) -> ProcessListing:
     """Return a task's processes as ``ps`` of this host prints them.
 
     Raises ``Refused`` for unsuitable arguments of ``ps``.
@@ -337,7 +339,7 @@ def _first_line(output: bytes) -> str:
     return output.decode("utf-8", "replace").strip().partition("\n")[0]
 
 
-def select_rows(table: str, pids: Sequence[int]) -> Processes:
+def select_rows(table: str, pids: Sequence[int]) -> ProcessListing:
     """Return the rows of ``table`` about ``pids``."""
     head, *lines = table.splitlines() or [""]
     titles = tuple(head.split())
@@ -345,6 +347,6 @@ def select_rows(table: str, pids: Sequence[int]) -> Processes:
         raise Refused(500, "Couldn't find PID field in ps output")
     place, wanted = titles.index("PID"), frozenset(map(str, pids))
     rows = (tuple(line.split(maxsplit=len(titles) - 1)) for line in lines)
-    return Processes(
+    return ProcessListing(
         titles, tuple(row for row in rows if len(row) > place and row[place] in wanted)
     )

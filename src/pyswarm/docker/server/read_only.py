@@ -14,7 +14,7 @@ from typing import Any
 
 from pyswarm.docker.api.errors import failure
 from pyswarm.docker.api.messages import Response
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.ioutil.httpserver import Respond, Streaming
 
 REFUSAL = (
@@ -72,6 +72,6 @@ def read_only(respond: Respond) -> Respond:
         if response.status != 200:
             return response
         redact(shown := json.loads(response.body))
-        return answer(shown)
+        return json_response(shown)
 
     return guarded

@@ -23,7 +23,7 @@ import trio
 
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response
-from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, version_text
+from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields, items
 from pyswarm.docker.server.combined.routes import CombinedRoutes, Exchange, is_combined
 from pyswarm.docker.server.engine_events import engine_events
@@ -34,11 +34,11 @@ from pyswarm.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")
 
-SWARM = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
-BOTH = ("_ping", "version", "info", "events")
+SWARM_RESOURCES = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
+MERGED_RESOURCES = ("_ping", "version", "info", "events")
 """The first part of a path, after its version."""
 
-MERGED_MAX = 1000  # events that wait for a slow client
+QUEUED_EVENTS_MAX = 1000  # events that wait for a slow client
 
 
 def subject(target: str) -> list[str]:
@@ -72,7 +72,7 @@ class EngineRelay:
         kind = (subject(target) or [""])[0]
         if kind == "distribution" and self._client.is_podman:  # it cannot ask for a digest
             return False
-        return kind not in ("", *SWARM, *BOTH)
+        return kind not in ("", *SWARM_RESOURCES, *MERGED_RESOURCES)
 
     # -- joined
 
@@ -80,7 +80,7 @@ class EngineRelay:
         """Have the engine answer ``request``, whose body ``client`` still reads from ``stream``."""
         named = {name.decode().lower(): text.decode("latin-1") for name, text in request.headers}
         if self._refuses(named):
-            await _refuse(stream, failure(403, "this may come from a web page"))
+            await _send_refusal(stream, failure(403, "this may come from a web page"))
             return
         async with AsyncExitStack() as starting:
             try:
@@ -90,19 +90,21 @@ class EngineRelay:
                 engine = await self._client.address.dial()
             except SwarmError as error:
                 self.translator.forget()
-                await _refuse(stream, _answer_to(error))
+                await _send_refusal(stream, _error_response(error))
                 return
             request = h11.Request(method=request.method, target=target, headers=request.headers)
             async with engine, trio.open_nursery() as nursery:
-                nursery.start_soon(_ask, request, client, stream, engine, nursery.cancel_scope)
+                nursery.start_soon(
+                    _forward_request, request, client, stream, engine, nursery.cancel_scope
+                )
                 try:
-                    data = await self._first(engine)
+                    data = await self._receive_first_bytes(engine)
                     await starting.aclose()  # the container has its networks before the answer
                     while data:
                         await stream.send_all(data)
                         data = bytes(await engine.receive_some(CHUNK_BYTES))
                 except Unavailable as error:
-                    await _refuse(stream, answer_to(error))
+                    await _send_refusal(stream, answer_to(error))
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     pass  # the client or the engine has gone
                 nursery.cancel_scope.cancel()
@@ -116,7 +118,7 @@ class EngineRelay:
                 return unquote(name)
         return ""
 
-    async def _first(self, engine: trio.abc.ReceiveStream) -> bytes:
+    async def _receive_first_bytes(self, engine: trio.abc.ReceiveStream) -> bytes:
         """Return the engine's first bytes, however long they take, as long as it answers other
         requests. Raises ``Unavailable`` if it hangs."""
         async with beside(self._client.watch):
@@ -137,10 +139,10 @@ class EngineRelay:
         parts = subject(target)
         try:
             if is_combined(parts):
-                exchange = Exchange(method, target, parts, body, self._theirs, swarm)
+                exchange = Exchange(method, target, parts, body, self._engine_response, swarm)
                 return await self._combined.respond(exchange)
             if self._is_for_engine(target):
-                return await self._theirs(method, target, body)
+                return await self._engine_response(method, target, body)
             own = await self._respond(method, target, headers, body)
             if isinstance(own, Streaming):
                 return own if parts != ["events"] else self._events(own, target)
@@ -150,7 +152,7 @@ class EngineRelay:
                 return _json(_with_own_versions(await self._client.ask("GET", "/version")))
             return own
         except SwarmError as error:
-            return _answer_to(error)
+            return _error_response(error)
 
     async def _info(self, own: dict[str, Any]) -> dict[str, Any]:
         """Return the engine's answer with the swarm's part; without the engine, the node's own
@@ -161,7 +163,7 @@ class EngineRelay:
         except Unavailable as error:
             return {**own, "Warnings": [f"WARNING: {error.message}"]}
 
-    async def _theirs(self, method: str, target: str, body: bytes) -> Response:
+    async def _engine_response(self, method: str, target: str, body: bytes) -> Response:
         """Return the engine's whole answer to a request. Raises its refusal."""
         try:
             await self.translator.refresh()
@@ -188,23 +190,23 @@ class EngineRelay:
                     if (shown := await self._combined.views.event(event)) is not None:
                         await merged.put(json.dumps(shown).encode() + b"\n")
 
-        merged = _Merged(swarm, engine)
+        merged = _MergedStream(swarm, engine)
         return Streaming(attrs.evolve(own.head, encode=bytes), merged)
 
 
-class _Merged:
+class _MergedStream:
     """An asynchronous iterator over what several tasks put into it, until all have ended."""
 
     def __init__(self, *sources: Callable[[], Awaitable[None]]) -> None:
         self._sources = sources
-        self._send, self._receive = trio.open_memory_channel[bytes](MERGED_MAX)
+        self._send, self._receive = trio.open_memory_channel[bytes](QUEUED_EVENTS_MAX)
         self._scopes: list[trio.CancelScope] = []
-        self._left = len(sources)
+        self._running_count = len(sources)
 
     async def put(self, data: bytes) -> None:
         await self._send.send(data)
 
-    def __aiter__(self) -> _Merged:
+    def __aiter__(self) -> _MergedStream:
         return self
 
     async def __anext__(self) -> bytes:
@@ -223,8 +225,8 @@ class _Merged:
                 await source()
             except Exception as error:
                 logger.warning("events: %s", error)
-        self._left -= 1
-        if not self._left:
+        self._running_count -= 1
+        if not self._running_count:
             self._send.close()
 
     async def aclose(self) -> None:
@@ -233,13 +235,13 @@ class _Merged:
         await trio.lowlevel.checkpoint()
 
 
-async def _refuse(stream: Stream, answer: Response) -> None:
+async def _send_refusal(stream: Stream, answer: Response) -> None:
     head = f"HTTP/1.1 {answer.status} Refused\r\nContent-Type: application/json\r\n"
     size = f"Content-Length: {len(answer.body)}\r\nConnection: close\r\n\r\n"
     await stream.send_all(head.encode() + size.encode() + answer.body)
 
 
-async def _ask(
+async def _forward_request(
     request: h11.Request,
     client: h11.Connection,
     stream: Stream,
@@ -250,7 +252,9 @@ async def _ask(
     gone."""
     theirs = h11.Connection(h11.CLIENT)
     upgrades = any(name == b"upgrade" for name, _ in request.headers)
-    headers = [pair for pair in request.headers.raw_items() if upgrades or not _is_hop(pair[0])]
+    headers = [
+        pair for pair in request.headers.raw_items() if upgrades or not _is_hop_by_hop(pair[0])
+    ]
     if not upgrades:
         headers.append((b"Connection", b"close"))
     ask = h11.Request(method=request.method, target=request.target, headers=headers)
@@ -280,11 +284,11 @@ async def _ask(
     scope.cancel()
 
 
-def _is_hop(name: bytes) -> bool:
+def _is_hop_by_hop(name: bytes) -> bool:
     return name.lower() in (b"connection", b"keep-alive")
 
 
-def _answer_to(error: SwarmError) -> Response:
+def _error_response(error: SwarmError) -> Response:
     if isinstance(error, EngineRefusal):
         return failure(error.status, error.message)
     return answer_to(error)
@@ -296,7 +300,7 @@ def _json(value: Any) -> Response:
 
 def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:
     """Return the engine's answer to ``/version`` with the API versions that the daemon offers."""
-    own = {"ApiVersion": version_text(MAX_VERSION), "MinAPIVersion": version_text(MIN_VERSION)}
+    own = {"ApiVersion": format_version(MAX_VERSION), "MinAPIVersion": format_version(MIN_VERSION)}
     for component in items(engine.get("Components")):
         if component.get("Name") == "Engine":  # the docker CLI shows these details
             component["Details"] = {**fields(component, "Details"), **own}

@@ -22,15 +22,15 @@ from pyswarm import sdk
 from pyswarm.agent import Executor
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to, failure
-from pyswarm.docker.api.host_info import Described
+from pyswarm.docker.api.host_info import ImageDescriptor
 from pyswarm.docker.api.host_operations import HostRefusal, HostStatus, InitSwarm, JoinSwarm
 from pyswarm.docker.api.messages import Conversation, Response, Streamed
-from pyswarm.docker.api.rendering import Rendered
+from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
-from pyswarm.docker.api.versions import MAX_VERSION, version_text
-from pyswarm.docker.registry.resolver import ImageResolver, Registries
+from pyswarm.docker.api.versions import MAX_VERSION, format_version
+from pyswarm.docker.registry.resolver import ImageResolver, LoginResolver
 from pyswarm.docker.server.feed import CommitFeed
-from pyswarm.docker.server.hostinfo import read_facts
+from pyswarm.docker.server.hostinfo import read_host_info
 from pyswarm.docker.server.local import LocalNode
 from pyswarm.docker.server.read_only import read_only
 from pyswarm.env import Clock
@@ -118,10 +118,10 @@ class Engine:
         self.host = host
         self.images = images
         self.clock: Clock = clock or SystemClock()
-        self._rendered = Rendered()
+        self._rendered = RenderCache()
         self._local = LocalNode(host.node, host.executor, self.clock)
-        self._answers: dict[type, Callable[[Any], Awaitable[Any]]] = {
-            operations.Do: self._do,
+        self._performers: dict[type, Callable[[Any], Awaitable[Any]]] = {
+            operations.Submit: self._submit,
             operations.Seal: self._seal,
             operations.OpenSealed: self._open_sealed,
             operations.CheckDriver: self._check_driver,
@@ -130,15 +130,15 @@ class Engine:
             operations.ShowUnlockKey: self._show_unlock_key,
             operations.ResolveImage: self._resolve_image,
             operations.LogIn: self._log_in,
-            operations.HostOperation: self._ask_host,
-            operations.Local: self._local.answer,
+            operations.HostOperation: self._call_host,
+            operations.LocalOperation: self._local.answer,
         }
         self._sources: dict[type, Callable[[Any], AsyncIterator[Any]]] = {
-            operations.Follow: self._follow,
+            operations.FollowCommits: self._follow,
             operations.ReadLogs: self._read_logs,
             operations.ReadLocalLogs: self._local.lines,
             operations.WatchUsage: self._local.usage,
-            operations.AwaitEnd: self._local.end,
+            operations.WaitForExit: self._local.end,
             operations.RunExec: self._local.execs.run,
         }
 
@@ -158,26 +158,26 @@ class Engine:
         return Streaming(answer, items, getattr(items, "feed", None))
 
     async def converse(self, conversation: Conversation) -> Response | Streamed:
-        """Perform what a handler asks for until it returns. An error that it does not catch becomes
-        the answer, marked as the managers' if it came from them."""
+        """Perform the operations that a handler yields, until it returns. An error that it does not
+        catch becomes the response, with the RPC prefix if it came from the managers."""
         relayed: SwarmError | None = None
         try:
             with TrackedWrites():
-                ask = next(conversation)
+                operation = next(conversation)
                 while True:
                     try:
-                        if type(ask) is operations.Read:
-                            value = await self._read(ask)
+                        if type(operation) is operations.Read:
+                            value = await self._read(operation)
                         else:
-                            value = await self._answers[type(ask)](ask)
-                    except _Own as own:
-                        ask = conversation.throw(own.error)
+                            value = await self._performers[type(operation)](operation)
+                    except _LocalError as own:
+                        operation = conversation.throw(own.error)
                     except SwarmError as error:
-                        if _is_relayed(ask, error):
+                        if _is_relayed(operation, error):
                             relayed = error
-                        ask = conversation.throw(error)
+                        operation = conversation.throw(error)
                     else:
-                        ask = conversation.send(value)
+                        operation = conversation.send(value)
         except StopIteration as end:
             answer: Response | Streamed = end.value
             return answer
@@ -186,21 +186,21 @@ class Engine:
 
     # -- of the swarm
 
-    async def _read(self, ask: operations.Read) -> Any:
+    async def _read(self, operation: operations.Read) -> Any:
         member = self.host.member()
         node = member.node
-        store = node.store if ask.stale else await node.barrier()
-        live = self._live(member)
+        store = node.store if operation.stale else await node.barrier()
+        live = self._live_state(member)
         try:
-            return ask.question(store, live)
+            return operation.query(store, live)
         except SwarmError as error:
-            raise _Own(error) from None
+            raise _LocalError(error) from None
 
-    def _live(self, member: sdk.Member) -> operations.Live:
+    def _live_state(self, member: sdk.Member) -> operations.LiveState:
         manager = member.node.machine.manager
         leader = manager.leader if manager is not None else None
         leader_id = leader.node_id if leader is not None else ""
-        return operations.Live(
+        return operations.LiveState(
             node_id=member.node_id,
             leader_id=leader_id,
             no_leader="" if leader_id else f"rpc error: code = Unknown desc = {NO_LEADER}",
@@ -209,43 +209,46 @@ class Engine:
             rendered=self._rendered,
         )
 
-    async def _do(self, ask: operations.Do) -> Any:
-        return await self.host.member().node.request(ask.body)  # a daemon has no other loop
+    async def _submit(self, operation: operations.Submit) -> Any:
+        return await self.host.member().node.request(operation.body)  # a daemon has no other loop
 
-    async def _seal(self, ask: operations.Seal) -> Any:
-        return self.host.member().node.seal(ask.data)  # a manager that knows its swarm has the key
+    async def _seal(self, operation: operations.Seal) -> Any:
+        # A manager that knows its swarm has the key.
+        return self.host.member().node.seal(operation.data)
 
-    async def _open_sealed(self, ask: operations.OpenSealed) -> bytes:
-        return await self.host.member().open_sealed(ask.sealed)
+    async def _open_sealed(self, operation: operations.OpenSealed) -> bytes:
+        return await self.host.member().open_sealed(operation.sealed)
 
-    async def _check_driver(self, ask: operations.CheckDriver) -> None:
-        self.host.member().node.drivers.check(ask.name)
+    async def _check_driver(self, operation: operations.CheckDriver) -> None:
+        self.host.member().node.drivers.check(operation.name)
 
-    async def _prepare(self, ask: operations.Prepare) -> tuple[ServiceSpec, tuple[str, ...]]:
+    async def _prepare(self, operation: operations.Prepare) -> tuple[ServiceSpec, tuple[str, ...]]:
         member = self.host.member()
-        spec = ask.spec
-        if ask.auth and spec.task.container is not None:
-            spec = with_container(spec, registry_auth=ask.auth)
-        return await pin_image(member, spec, current=ask.current, anew=ask.image_changed)
-
-    async def _change_swarm(self, ask: operations.ChangeSwarm) -> Any:
-        return await replace_settings(
-            self.host.member(),
-            ask.version,
-            ask.spec,
-            rotate_worker_token=ask.rotate_worker_token,
-            rotate_manager_token=ask.rotate_manager_token,
-            rotate_unlock_key=ask.rotate_unlock_key,
+        spec = operation.spec
+        if operation.auth and spec.task.container is not None:
+            spec = with_container(spec, registry_auth=operation.auth)
+        return await pin_image(
+            member, spec, current=operation.current, anew=operation.image_changed
         )
 
-    async def _show_unlock_key(self, ask: operations.ShowUnlockKey) -> str:
+    async def _change_swarm(self, operation: operations.ChangeSwarm) -> Any:
+        return await replace_settings(
+            self.host.member(),
+            operation.version,
+            operation.spec,
+            rotate_worker_token=operation.rotate_worker_token,
+            rotate_manager_token=operation.rotate_manager_token,
+            rotate_unlock_key=operation.rotate_unlock_key,
+        )
+
+    async def _show_unlock_key(self, operation: operations.ShowUnlockKey) -> str:
         return await unlock_key(self.host.member())
 
-    def _follow(self, ask: operations.Follow) -> AsyncIterator[Any]:
-        return CommitFeed(self.host.member, ask, self.clock)
+    def _follow(self, operation: operations.FollowCommits) -> AsyncIterator[Any]:
+        return CommitFeed(self.host.member, operation, self.clock)
 
-    def _read_logs(self, ask: operations.ReadLogs) -> AsyncIterator[Any]:
-        request = ask.options
+    def _read_logs(self, operation: operations.ReadLogs) -> AsyncIterator[Any]:
+        request = operation.options
         options: LogOptions = {
             "follow": request.follow,
             "tail": request.tail,
@@ -253,34 +256,36 @@ class Engine:
             "stdout": request.stdout,
             "stderr": request.stderr,
         }
-        lines = read_logs(self.host.member(), ask.tasks, options, task_id=ask.task_id)
-        return _with_what_is_missing(lines)
+        lines = read_logs(self.host.member(), operation.tasks, options, task_id=operation.task_id)
+        return _lines_with_missing_marker(lines)
 
     # -- of the host
 
-    async def _resolve_image(self, ask: operations.ResolveImage) -> Described:
-        image = ImageReference.parse(ask.image)
-        if self._local.defines_image(ask.image):
-            raise NotFound(f"{ask.image} names a program of this node, and not a registry's image")
+    async def _resolve_image(self, operation: operations.ResolveImage) -> ImageDescriptor:
+        image = ImageReference.parse(operation.image)
+        if self._local.defines_image(operation.image):
+            raise NotFound(
+                f"{operation.image} names a program of this node, and not a registry's image"
+            )
         if self.images is None:
             raise Unavailable("this node has no image resolver")
-        found = await self.images.resolve(image, ask.auth)
-        return Described(found.media_type, found.digest, found.size, found.platforms)
+        found = await self.images.resolve(image, operation.auth)
+        return ImageDescriptor(found.media_type, found.digest, found.size, found.platforms)
 
-    async def _log_in(self, ask: operations.LogIn) -> str:
-        if not isinstance(self.images, Registries):
+    async def _log_in(self, operation: operations.LogIn) -> str:
+        if not isinstance(self.images, LoginResolver):
             raise Unavailable("this node has no image resolver")
-        return await self.images.login(ask.server, ask.auth)
+        return await self.images.login(operation.server, operation.auth)
 
-    async def _ask_host(self, ask: operations.HostOperation) -> Any:
-        host, arguments = self.host, ask.arguments
-        match ask.verb:
+    async def _call_host(self, operation: operations.HostOperation) -> Any:
+        host, arguments = self.host, operation.arguments
+        match operation.verb:
             case "status":
                 return host.state()
             case "facts":
                 root = host.config.state_dir
-                facts = read_facts(host.describe(), root, version(), self.clock)
-                return self._local.counted(facts)
+                facts = read_host_info(host.describe(), root, version(), self.clock)
+                return self._local.with_counts(facts)
             case "init":
                 return await host.init(arguments)
             case "join":
@@ -291,7 +296,7 @@ class Engine:
                 return await host.unlock(arguments.key)
 
 
-async def _with_what_is_missing(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
+async def _lines_with_missing_marker(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
     async with lines:
         try:
             async for line in lines:
@@ -300,7 +305,7 @@ async def _with_what_is_missing(lines: Stream[TaskLine]) -> AsyncGenerator[Any, 
             yield operations.LogsMissing(error.message)
 
 
-class _Own(Exception):
+class _LocalError(Exception):
     """An error of a query: this node's own, not one of the managers."""
 
     def __init__(self, error: SwarmError) -> None:
@@ -308,13 +313,13 @@ class _Own(Exception):
         self.error = error
 
 
-def _is_relayed(ask: Any, error: SwarmError) -> bool:
+def _is_relayed(operation: Any, error: SwarmError) -> bool:
     """Return whether the managers raised an error. Other errors are the host's own, except a
     refused token."""
-    if isinstance(ask, operations.HostOperation):
-        return ask.verb == "join" and error.message == TOKEN_ERROR
+    if isinstance(operation, operations.HostOperation):
+        return operation.verb == "join" and error.message == TOKEN_ERROR
     own = isinstance(
-        ask, operations.ResolveImage | operations.LogIn | operations.Local
+        operation, operations.ResolveImage | operations.LogIn | operations.LocalOperation
     ) or isinstance(error, HostRefusal)
     return not own
 
@@ -345,10 +350,10 @@ class _Reachability(Mapping[str, str]):
 # -- served
 
 
-def standing_headers() -> Headers:
+def default_headers() -> Headers:
     """Return the headers of every answer."""
     return (
-        ("Api-Version", version_text(MAX_VERSION)),
+        ("Api-Version", format_version(MAX_VERSION)),
         ("Docker-Experimental", "false"),
         ("Ostype", "linux"),
         ("Server", f"Docker/{version()} (linux)"),
@@ -364,7 +369,7 @@ def may_be_from_browser(headers: Mapping[str, str], *, tls: bool = False) -> boo
     return "origin" in headers or not (tls or names_loopback(headers.get("host", "")))
 
 
-def without_browsers(respond: Respond, *, tls: bool = False) -> Respond:
+def refuse_browsers(respond: Respond, *, tls: bool = False) -> Respond:
     """Refuse requests of web pages.
 
     A page in a browser on this host can reach a loopback address, under a name of its own (the
@@ -400,10 +405,10 @@ async def serve(
     Raises ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for bad addresses.
     """
     has_tls = tls is not None
-    places = [parse_address(one, tls=has_tls) for one in addresses]
-    read_only_places = [parse_address(one, tls=has_tls) for one in read_only_addresses]
+    endpoints = [parse_address(one, tls=has_tls) for one in addresses]
+    read_only_endpoints = [parse_address(one, tls=has_tls) for one in read_only_addresses]
     engine = Engine(host, images=images)
-    standing, clock = standing_headers(), engine.clock.realtime
+    common_headers, clock = default_headers(), engine.clock.realtime
     respond: Respond = engine.respond
     relay = remote_relay = combined = None
     is_local_engine = False
@@ -422,16 +427,18 @@ async def serve(
         is_local_engine = bool(client.address.socket)
         await relay.translator.refresh()
         await remote_relay.translator.refresh()
-    new_server = partial(HttpServer, headers=standing, clock=clock)
-    guard, reads = partial(without_browsers, tls=has_tls), read_only(respond)
+    new_server = partial(HttpServer, headers=common_headers, clock=clock)
+    guard, reads = partial(refuse_browsers, tls=has_tls), read_only(respond)
     local, remote = new_server(respond, relay=relay), new_server(guard(respond), relay=remote_relay)
     # Each kind has its own limit, so that read-only clients cannot lock operators out.
-    accept = _acceptors(places, local, remote, tls)
-    accept += _acceptors(read_only_places, new_server(reads), new_server(guard(reads)), tls)
-    for_tasks = ApiSockets(_first_path(places), _first_path(read_only_places), is_local_engine)
+    accept = _acceptors(endpoints, local, remote, tls)
+    accept += _acceptors(read_only_endpoints, new_server(reads), new_server(guard(reads)), tls)
+    for_tasks = ApiSockets(
+        _first_path(endpoints), _first_path(read_only_endpoints), is_local_engine
+    )
     if beside and not is_local_engine:
         for_tasks = ApiSockets()  # containers on another host cannot mount this host's sockets
-    async with listening([*places, *read_only_places]) as sockets:
+    async with listening([*endpoints, *read_only_endpoints]) as sockets:
         with offering(for_tasks):
             async with trio.open_nursery() as nursery:
                 for sock, accept_clients in zip(sockets, accept, strict=True):
@@ -446,12 +453,12 @@ def _running_node(host: NodeHost) -> RunningNode | None:
     return member.node if member is not None and member.node.halted is None else None
 
 
-def _first_path(places: Sequence[Address]) -> str:
-    return next((place.path for place in places if place.path), "")
+def _first_path(endpoints: Sequence[Address]) -> str:
+    return next((endpoint.path for endpoint in endpoints if endpoint.path), "")
 
 
 def _acceptors(
-    places: Sequence[Address], unix: HttpServer, tcp: HttpServer, tls: ssl.SSLContext | None
+    endpoints: Sequence[Address], unix: HttpServer, tcp: HttpServer, tls: ssl.SSLContext | None
 ) -> list[Callable[[socket.socket], Awaitable[None]]]:
     """Return for each place the function that serves its socket. They share a connection limit."""
     over_unix, over_tcp = partial(_serve_client, unix), partial(_serve_client, tcp)
@@ -459,7 +466,9 @@ def _acceptors(
         assert tls.verify_mode is ssl.CERT_REQUIRED
         over_tcp = partial(TlsAcceptor(tls, CONNECTIONS_MAX).serve, over_tcp)
     accept = partial(accept_all, limit=trio.CapacityLimiter(CONNECTIONS_MAX))
-    return [partial(accept, serve=over_unix if place.path else over_tcp) for place in places]
+    return [
+        partial(accept, serve=over_unix if endpoint.path else over_tcp) for endpoint in endpoints
+    ]
 
 
 async def _serve_client(server: HttpServer, stream: SocketStream | TlsStream) -> None:

@@ -20,14 +20,14 @@ import trio
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import filters_of, strict_bool
 from pyswarm.docker.api.messages import ApiVersion, HttpRequest, Response
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.docker.api.routes import PAGE_NOT_FOUND, request_of
-from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, version_text
+from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm.docker.api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 
-RANGE_KEPT_S = 60.0  # the engine may be upgraded while the daemon runs
+VERSIONS_CACHED_S = 60.0  # the engine may be upgraded while the daemon runs
 
 _VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")  # not that of Podman's own API, such as /v4.3.1
 
@@ -74,7 +74,7 @@ class Translator:
         found = fields(await self._client.ask("GET", "/version"))
         self._oldest = _parse_version(found.get("MinAPIVersion"), MIN_VERSION)
         self._newest = _parse_version(found.get("ApiVersion"), MAX_VERSION)
-        self._expires = trio.current_time() + RANGE_KEPT_S
+        self._expires = trio.current_time() + VERSIONS_CACHED_S
 
     def forget(self) -> None:
         """Ask for the versions again before the next request: the engine may be restarting."""
@@ -93,7 +93,7 @@ class Translator:
         path, _, query = target[target.index("/", 1) :].partition("?")
         if request.path == "/volumes/prune":
             query = _prune_query(request, query, version)
-        return f"/v{version_text(version)}{path}" + (f"?{query}" if query else "")
+        return f"/v{format_version(version)}{path}" + (f"?{query}" if query else "")
 
     def needs_body(self, target: str) -> bool:
         """Return whether a request's body must be rewritten, by :meth:`respond`."""
@@ -114,13 +114,13 @@ class Translator:
             config = json.loads(body)
         except (ValueError, RecursionError) as problem:
             raise Refused(400, f"invalid JSON: {problem}") from None
-        return answer(await self._create(path, dict(fields(config))), 201)
+        return json_response(await self._create(path, dict(fields(config))), 201)
 
     async def _create(self, path: str, config: dict[str, Any]) -> Any:
         """Create a container. Older engines take one network, so the others are connected next."""
         for name, since in FIELDS_SINCE.items():
             if self._newest < since and _is_set(config, name.split(".")):
-                raise self._too_old(name, since)
+                raise self._too_old_error(name, since)
         others = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
         if self._newest >= SEVERAL_NETWORKS_SINCE or not others:
             return await self._client.ask("POST", path, None, config)
@@ -146,13 +146,13 @@ class Translator:
             is_route = parts[0] == first and last in ("", parts[-1])
             is_given = request.param(name) not in ("", "0")
             if is_route and is_given and self._newest < since <= request.version:
-                raise self._too_old(name, since)
+                raise self._too_old_error(name, since)
 
-    def _too_old(self, name: str, since: ApiVersion) -> Refused:
+    def _too_old_error(self, name: str, since: ApiVersion) -> Refused:
         return Refused(
             400,
-            f"{name} requires API version {version_text(since)}, but the container engine's API "
-            f"version is {version_text(self._newest)}: upgrade the engine, or omit the option",
+            f"{name} requires API version {format_version(since)}, but the container engine's API "
+            f"version is {format_version(self._newest)}: upgrade the engine, or omit the option",
         )
 
 

@@ -351,7 +351,7 @@ class ContainerExecutor(Recreatable):
             since=since,
             follow=follow,
             tail=tail,
-            goes_on=partial(is_running, self.client, task.container_id),
+            may_continue=partial(is_running, self.client, task.container_id),
         )
         try:
             async for line in lines:

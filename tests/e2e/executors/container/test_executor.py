@@ -255,7 +255,7 @@ async def test_rootless_engine_warns_about_unsupported_settings(
 async def test_hung_engine_is_reported_and_its_tasks_are_kept(
     an_engine: EngineProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "QUIET_S", 0.1)
+    monkeypatch.setattr(client, "PING_AFTER_S", 0.1)
     monkeypatch.setattr(client, "PING_TIMEOUT_S", 1.0)
     behaviours = ShellBehaviours(IMAGE)
     async with ContainerExecutor(an_engine.address) as executor:

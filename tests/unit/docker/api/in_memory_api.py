@@ -15,7 +15,7 @@ from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.host_operations import HostRefusal, HostState, HostStatus
 from pyswarm.docker.api.local import AttachedNetworks, Container, Containers
 from pyswarm.docker.api.messages import Response
-from pyswarm.docker.api.rendering import Rendered
+from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
@@ -40,7 +40,7 @@ class Door:
         self.status = ACTIVE
         self.on = AttachedNetworks()
         self.drivers = ("vault",)
-        self.rendered = Rendered()
+        self.rendered = RenderCache()
         self.reachability: dict[str, str] = {}
         self.commands: list[Any] = []
 
@@ -95,15 +95,15 @@ class Door:
         if isinstance(ask, operations.HostOperation):
             assert ask.verb in ("status", "facts")
             return self.status if ask.verb == "status" else HostInfo(now=self.desk.now)
-        if isinstance(ask, operations.Local):
+        if isinstance(ask, operations.LocalOperation):
             return self._local(ask.verb)
         is_stale = isinstance(ask, operations.Read) and ask.stale
         if self.refusal is not None and not (is_stale and self.is_manager):
             raise self.refusal
         match ask:
-            case operations.Read(question=question):
-                return question(self.desk.store, self.live())
-            case operations.Do(body=body):
+            case operations.Read(query=query):
+                return query(self.desk.store, self.live())
+            case operations.Submit(body=body):
                 self.commands.append(body)
                 return self.desk.ask(body)
             case operations.Seal(data=data):
@@ -128,8 +128,8 @@ class Door:
         tasks = self.desk.store.tasks_of_node(SELF)
         return Containers(0.0, tuple([Container(task=one, node_id=SELF) for one in tasks]))
 
-    def live(self) -> operations.Live:
-        return operations.Live(
+    def live(self) -> operations.LiveState:
+        return operations.LiveState(
             node_id=SELF, leader_id=SELF, reachability=self.reachability, rendered=self.rendered
         )
 

@@ -11,15 +11,21 @@ import pytest
 from engine_api_harness import talk, told
 from pyswarm.agent import LogLine
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, Processes, Sample
+from pyswarm.docker.api.local import (
+    Container,
+    ContainerLogOptions,
+    Containers,
+    ProcessListing,
+    UsageSample,
+)
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.operations import (
-    AwaitEnd,
-    Local,
+    LocalOperation,
     LogsMissing,
     Read,
     ReadLocalLogs,
+    WaitForExit,
     WatchUsage,
 )
 from pyswarm.errors import Unavailable
@@ -35,7 +41,7 @@ from pyswarm.model import (
 )
 
 NOW = 1_000_000.0
-TABLE = Processes(("UID", "PID", "CMD"), (("root", "7", "sleep 9"),))
+TABLE = ProcessListing(("UID", "PID", "CMD"), (("root", "7", "sleep 9"),))
 
 
 def container(id: str, *, tty: bool = False, state: TaskState = TaskState.RUNNING) -> Container:
@@ -109,9 +115,9 @@ def test_top_lists_the_processes_of_a_task() -> None:
         200,
         {"Titles": ["UID", "PID", "CMD"], "Processes": [["root", "7", "sleep 9"]]},
     )
-    assert asked[-1] == Local("processes", ("t1", "-ef"))
+    assert asked[-1] == LocalOperation("processes", ("t1", "-ef"))
     _, asked = ask("GET", "/containers/t1/top?ps_args=-o+pid,cmd")
-    assert asked[-1] == Local("processes", ("t1", "-o pid,cmd"))
+    assert asked[-1] == LocalOperation("processes", ("t1", "-o pid,cmd"))
     for version, word in (("1.41", "Container"), ("1.50", "container")):
         refused = told(ask("GET", f"/v{version}/containers/t3/top")[0])
         assert refused == (409, f"{word} {ENDED.id} is not running")
@@ -133,8 +139,12 @@ def test_stats_query_selects_the_streaming_mode(query: str, source: WatchUsage) 
 
 def test_stats_have_the_shape_that_docker_stats_reads() -> None:
     encode = streamed("GET", "/containers/t1/stats").encode
-    first = Sample(at=NOW, cpu_seconds=1.0, memory_bytes=5, processes=2, host_cpu_seconds=100.0)
-    then = Sample(at=NOW + 1, cpu_seconds=1.5, memory_bytes=6, processes=3, host_cpu_seconds=102.0)
+    first = UsageSample(
+        at=NOW, cpu_seconds=1.0, memory_bytes=5, processes=2, host_cpu_seconds=100.0
+    )
+    then = UsageSample(
+        at=NOW + 1, cpu_seconds=1.5, memory_bytes=6, processes=3, host_cpu_seconds=102.0
+    )
     shown = json.loads(encode((first, then)))
     assert (shown["id"], shown["name"]) == (LINES.id, "/web.1.t1")
     assert (shown["preread"], shown["read"]) == ("1970-01-12T13:46:40Z", "1970-01-12T13:46:41Z")
@@ -157,7 +167,7 @@ def test_stopped_container_has_empty_stats() -> None:
 
 
 def test_wait_validates_its_condition_by_api_version() -> None:
-    assert streamed("POST", "/containers/t1/wait?condition=removed").source == AwaitEnd("t1")
+    assert streamed("POST", "/containers/t1/wait?condition=removed").source == WaitForExit("t1")
     refused = told(ask("POST", "/containers/t1/wait?condition=bogus")[0])
     assert refused == (400, 'invalid condition: "bogus"')
-    assert streamed("POST", "/v1.41/containers/t1/wait?condition=bogus").source == AwaitEnd("t1")
+    assert streamed("POST", "/v1.41/containers/t1/wait?condition=bogus").source == WaitForExit("t1")

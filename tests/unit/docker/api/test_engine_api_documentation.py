@@ -25,6 +25,6 @@ def test_documented_limits_match_the_code() -> None:
     assert f"stream item | {httpserver.SEND_TIMEOUT_S:g} s" in TEXT
     assert f"between requests | {httpserver.IDLE_TIMEOUT_S:g} s" in TEXT
     assert f"| Connections | {httpserver.CONNECTIONS_MAX:,} |" in TEXT
-    text = versions.version_text
+    text = versions.format_version
     first, last = text(versions.MIN_VERSION), text(versions.MAX_VERSION)
     assert f"API versions {first} to {last} are supported" in TEXT

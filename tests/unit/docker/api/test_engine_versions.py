@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.docker.api.client import Look, Mirror, call_for, in_version
+from pyswarm.docker.api.client import Mirror, SwarmPart, adapt_to_version, call_for
 from pyswarm.docker.api.convert.payloads import unsealed
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unimplemented
@@ -36,15 +36,15 @@ MOUNTS = [
 ]
 
 
-def specs(told: dict[Look, Any]) -> Iterator[Any]:
+def specs(told: dict[SwarmPart, Any]) -> Iterator[Any]:
     """The specs of all tasks, and the templates of all services."""
-    for service in told[Look("service")]:
+    for service in told[SwarmPart("service")]:
         yield service["Spec"]["TaskTemplate"]
-    for task in told[Look("task")]:
+    for task in told[SwarmPart("task")]:
         yield task["Spec"]
 
 
-def newest() -> dict[Look, Any]:
+def newest() -> dict[SwarmPart, Any]:
     told = answers()
     for spec in specs(told):
         resources = spec["Resources"] = {**(spec.get("Resources") or {})}
@@ -56,11 +56,11 @@ def newest() -> dict[Look, Any]:
             "Healthcheck": {"Test": ["NONE"], "StartInterval": 5_000_000_000},
             "Privileges": {"Seccomp": {"Mode": "unconfined"}, "AppArmor": {"Mode": "disabled"}},
         }
-    for task in told[Look("task")]:
+    for task in told[SwarmPart("task")]:
         task["Volumes"] = [{"ID": "x", "Source": "group:fast", "Target": "/c"}]
-    for node in told[Look("node")]:
+    for node in told[SwarmPart("node")]:
         node["Description"]["CSIInfo"] = [{"PluginName": "csi", "NodeID": "x"}]
-    for network in told[Look("network")]:
+    for network in told[SwarmPart("network")]:
         network |= {"EnableIPv4": True, "Status": {"IPAM": {"Subnets": {}}}}
     return told
 
@@ -91,17 +91,17 @@ def test_an_older_engine_has_the_networks_of_tasks_elsewhere(mirror: Mirror) -> 
     spec = next(one.spec for one in mirror.store.services() if one.spec.task.networks)
     call = call_for(CreateService(attrs.evolve(spec, name="new")), mirror)
     networks = call.body["TaskTemplate"]["Networks"]
-    old = in_version(call, (1, 28), None)
+    old = adapt_to_version(call, (1, 28), None)
     assert (old.body["Networks"], "Networks" in old.body["TaskTemplate"]) == (networks, False)
-    assert in_version(call, (1, 29), None) is call
+    assert adapt_to_version(call, (1, 29), None) is call
 
 
 def test_top_level_networks_are_read_as_task_networks() -> None:
     told = answers()
-    for service in told[Look("service")]:
+    for service in told[SwarmPart("service")]:
         networks = service["Spec"]["TaskTemplate"].pop("Networks", None)
         service["Spec"] |= {"Networks": networks} if networks else {}
-    for task in told[Look("task")]:
+    for task in told[SwarmPart("task")]:
         task["Spec"].pop("Networks", None)
     old, new = Mirror(), Mirror()
     old.take(told, 1.0)
@@ -117,11 +117,11 @@ def test_an_older_engine_is_given_the_previous_spec_by_its_client(mirror: Mirror
     service = next(one for one in mirror.store.services() if one.previous_spec is not None)
     call = call_for(UpdateService(service.id, service.version, rollback=True), mirror)
     said = mirror.said("service", service.id)
-    assert in_version(call, (1, 28), said) is call
-    old = in_version(call, (1, 27), said)
+    assert adapt_to_version(call, (1, 28), said) is call
+    old = adapt_to_version(call, (1, 27), said)
     assert (old.body, old.query) == (said["PreviousSpec"], {"version": service.version})
     with pytest.raises(FailedPrecondition, match="previous spec"):
-        in_version(call, (1, 27), {**said, "PreviousSpec": None})
+        adapt_to_version(call, (1, 27), {**said, "PreviousSpec": None})
 
 
 @pytest.mark.parametrize(
@@ -135,9 +135,9 @@ def test_features_missing_in_an_older_engine_are_rejected_by_name(
     mirror: Mirror, request_: Any, since: tuple[int, int]
 ) -> None:
     call = call_for(request_, mirror)
-    assert in_version(call, since, None) is call
+    assert adapt_to_version(call, since, None) is call
     with pytest.raises(Unimplemented, match=f"no {call.kind}s"):
-        in_version(call, OLDEST, None)
+        adapt_to_version(call, OLDEST, None)
 
 
 def test_a_rebalance_is_refused_by_name(mirror: Mirror) -> None:

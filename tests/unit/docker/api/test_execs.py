@@ -12,7 +12,7 @@ from pyswarm.docker.api.execs import NO_COMMAND, PRIVILEGED
 from pyswarm.docker.api.local import Container, Containers, Exec, ExecOutput
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW
 from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import Local, RunExec
+from pyswarm.docker.api.operations import LocalOperation, RunExec
 from pyswarm.model import ContainerSpec, Task, TaskSpec, TaskState
 from pyswarm.model.engine import Command
 
@@ -66,7 +66,7 @@ def test_exec_create_returns_an_id_and_passes_on_the_command() -> None:
         stdout=True,
         detach_keys="ctrl-x",
     )
-    assert asked[-1] == Local("create_exec", ("t1", RUNS.id, command))
+    assert asked[-1] == LocalOperation("create_exec", ("t1", RUNS.id, command))
     assert "-c" not in repr(command) and "A=1" not in repr(command)
 
 
@@ -112,7 +112,7 @@ def test_attached_exec_start_streams_on_the_connection() -> None:
 def test_detached_exec_start_returns_at_once() -> None:
     answer, asked = ask("POST", f"/exec/{ID}/start", {"Detach": True})
     assert told(answer)[0] == 200
-    assert asked[-1] == Local("start_exec", (ID,))
+    assert asked[-1] == LocalOperation("start_exec", (ID,))
 
 
 @pytest.mark.parametrize(
@@ -120,11 +120,11 @@ def test_detached_exec_start_returns_at_once() -> None:
     [
         (None, (404, f"No such exec instance: {ID}")),
         (
-            attrs.evolve(CREATED, has_begun=True),
+            attrs.evolve(CREATED, has_started=True),
             (409, f"Error: Exec command {ID} is already running"),
         ),
         (
-            attrs.evolve(CREATED, has_begun=True, exit_code=0),
+            attrs.evolve(CREATED, has_started=True, exit_code=0),
             (409, f"Error: Exec command {ID} has already run"),
         ),
         (attrs.evolve(CREATED, task_id="t2"), (409, f"container {ENDED.id} is not running")),
@@ -156,7 +156,7 @@ def test_exec_inspect_shows_state_and_exit_code() -> None:
         "DetachKeys": "",
         "Pid": 0,
     }
-    runs = attrs.evolve(CREATED, has_begun=True, pid=7)
+    runs = attrs.evolve(CREATED, has_started=True, pid=7)
     shown = refused("GET", f"/exec/{ID}/json", known=runs)[1]
     assert (shown["Running"], shown["ExitCode"], shown["Pid"]) == (True, None, 7)
     over = attrs.evolve(runs, exit_code=3)
@@ -166,9 +166,9 @@ def test_exec_inspect_shows_state_and_exit_code() -> None:
 
 
 def test_exec_resize_validates_and_forwards_the_size() -> None:
-    runs = attrs.evolve(CREATED, has_begun=True)
+    runs = attrs.evolve(CREATED, has_started=True)
     answer, asked = ask("POST", f"/exec/{ID}/resize?h=24&w=80", known=runs)
-    assert (told(answer)[0], asked[-1]) == (200, Local("resize_exec", (ID, 24, 80)))
+    assert (told(answer)[0], asked[-1]) == (200, LocalOperation("resize_exec", (ID, 24, 80)))
     assert refused("POST", f"/exec/{ID}/resize?h=x&w=80", known=runs)[0] == 400
     assert refused("POST", f"/exec/{ID}/resize?h=70000&w=80", known=runs)[0] == 400
     assert refused("POST", f"/exec/{ID}/resize?h=24&w=80")[0] == 409

@@ -11,11 +11,11 @@ import pytest
 
 from engine_api_harness import talk, told
 from pyswarm.agent import LogLine
-from pyswarm.docker.api.container_view import ago
+from pyswarm.docker.api.container_view import format_duration
 from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, container_id
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW
 from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import AwaitEnd, Local, Read, ReadLocalLogs
+from pyswarm.docker.api.operations import LocalOperation, Read, ReadLocalLogs, WaitForExit
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import (
     ContainerSpec,
@@ -79,7 +79,7 @@ class Node:
         )
         self.error: Exception | None = None
 
-    def local(self, ask: Local) -> Any:
+    def local(self, ask: LocalOperation) -> Any:
         self.asked.append((ask.verb, *ask.arguments))
         if self.error is not None and ask.verb not in ("containers", "volumes", "images"):
             return self.error
@@ -87,7 +87,11 @@ class Node:
         return found.get(ask.verb, self.volumes[1] if ask.verb == "create_volume" else None)
 
     def talk(self, method: str, target: str, body: Any = None) -> Response | Streamed:
-        answers = {Local: self.local, "containers": self.local, Read: {"net1": "my-network"}}
+        answers = {
+            LocalOperation: self.local,
+            "containers": self.local,
+            Read: {"net1": "my-network"},
+        }
         answers |= dict.fromkeys(
             ("signal", "stop", "remove", "images", "volumes", "create_volume", "remove_volume"),
             self.local,
@@ -230,7 +234,7 @@ def test_containers_can_be_stopped_and_killed_but_not_created(node: Node) -> Non
     assert node.told("DELETE", "/containers/t1")[0] == 409
     waited = node.talk("POST", "/containers/t1/wait")
     assert isinstance(waited, Streamed)
-    assert waited.source == AwaitEnd("t1")
+    assert waited.source == WaitForExit("t1")
     assert json.loads(waited.encode(137)) == {"StatusCode": 137}
     assert node.told("POST", "/containers/create", {})[0] == 501
 
@@ -251,7 +255,7 @@ def test_containers_can_be_stopped_and_killed_but_not_created(node: Node) -> Non
     ],
 )
 def test_elapsed_time_is_formatted_as_docker_does(seconds: float, text: str) -> None:
-    assert ago(seconds) == text
+    assert format_duration(seconds) == text
 
 
 # -- logs

@@ -8,16 +8,16 @@ import attrs
 import pytest
 
 from pyswarm.docker.api.client import (
-    MARK,
-    Look,
+    DIGEST_LABEL,
     Mirror,
-    NeedsAll,
-    Watched,
+    NeedsWholeSwarm,
+    RecordingReader,
+    SwarmPart,
     call_for,
-    comparison,
-    is_marked,
-    refusal,
-    uncovered,
+    comparison_call,
+    error_from_response,
+    has_matching_digest,
+    parts_to_fetch,
 )
 from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.env import Rng
@@ -37,15 +37,15 @@ from pyswarm.node.whatif import Scale, what_if
 from unit.docker.api.golden_objects import recorded
 
 
-def answers() -> dict[Look, Any]:
+def answers() -> dict[SwarmPart, Any]:
     networks = [one for one in recorded("networks_leader") if one["Scope"] == "swarm"]
     return {
-        Look("task"): recorded("tasks_all"),
-        Look("node"): recorded("nodes"),
-        Look("service"): recorded("services"),
-        Look("secret"): recorded("secrets"),
-        Look("network"): networks,
-        Look("swarm"): [recorded("swarm")],
+        SwarmPart("task"): recorded("tasks_all"),
+        SwarmPart("node"): recorded("nodes"),
+        SwarmPart("service"): recorded("services"),
+        SwarmPart("secret"): recorded("secrets"),
+        SwarmPart("network"): networks,
+        SwarmPart("swarm"): [recorded("swarm")],
     }
 
 
@@ -67,21 +67,21 @@ def test_a_recorded_swarm_is_read_whole(mirror: Mirror) -> None:
 def test_secret_digest_label_is_keyed_by_the_manager_token(mirror: Mirror) -> None:
     secret = next(iter(mirror.store.all("secret")))
     token = mirror.store.swarm.root_ca.manager_token
-    call = comparison(secret, b"1234", mirror)
-    assert MARK not in call.body["Labels"], "only a stack's secrets are marked"
+    call = comparison_call(secret, b"1234", mirror)
+    assert DIGEST_LABEL not in call.body["Labels"], "only a stack's secrets are marked"
     said = {**mirror.said("secret", secret.id)}
     said["Spec"] = {**said["Spec"], "Labels": {"a": "b", NAMESPACE: "shop"}}
-    mirror.take({Look("secret", "id", secret.id): [said]}, 2.0)
-    call = comparison(secret, b"1234", mirror)
+    mirror.take({SwarmPart("secret", "id", secret.id): [said]}, 2.0)
+    call = comparison_call(secret, b"1234", mirror)
     said["Spec"] = {**call.body, "Data": None}
-    mirror.take({Look("secret", "id", secret.id): [said]}, 3.0)
+    mirror.take({SwarmPart("secret", "id", secret.id): [said]}, 3.0)
     assert mirror.store.secret(secret.id).spec.labels == {"a": "b", NAMESPACE: "shop"}
-    assert is_marked(said, token, b"1234")
-    assert not is_marked(said, token, b"1235")
-    assert not is_marked(said, "SWMTKN-1-another", b"1234")
-    assert not is_marked(said, "", b"1234")
+    assert has_matching_digest(said, token, b"1234")
+    assert not has_matching_digest(said, token, b"1235")
+    assert not has_matching_digest(said, "SWMTKN-1-another", b"1234")
+    assert not has_matching_digest(said, "", b"1234")
     update = call_for(UpdateSecret(secret.id, secret.version, {"c": "d"}), mirror)
-    assert update.body["Labels"] == {"c": "d", MARK: call.body["Labels"][MARK]}
+    assert update.body["Labels"] == {"c": "d", DIGEST_LABEL: call.body["Labels"][DIGEST_LABEL]}
 
 
 def test_planning_tells_the_consequences_of_the_change_alone(mirror: Mirror) -> None:
@@ -109,25 +109,25 @@ def test_object_missing_from_a_listing_is_deleted(mirror: Mirror) -> None:
     service = mirror.store.by_name("service", "full")
     tasks = mirror.store.tasks_of_service(service.id)
     some = [mirror.said("task", task.id) for task in tasks[1:]]
-    commit = mirror.take({Look("task", "service", service.id): some}, 2.0)  # type: ignore[dict-item]
+    commit = mirror.take({SwarmPart("task", "service", service.id): some}, 2.0)  # type: ignore[dict-item]
     assert commit is not None and [change.id for change in commit.changes] == [tasks[0].id]
-    mirror.take({Look("service", "id", service.id): []}, 3.0)
+    mirror.take({SwarmPart("service", "id", service.id): []}, 3.0)
     assert mirror.store.service(service.id) is None
 
 
 def test_an_older_answer_that_comes_later_changes_nothing(mirror: Mirror) -> None:
     [old] = [one for one in recorded("services") if one["Spec"]["Name"] == "full"]
-    look = Look("service", "id", old["ID"])
+    look = SwarmPart("service", "id", old["ID"])
     new = {**old, "Version": {"Index": old["Version"]["Index"] + 1}}
     first, second = mirror.ask(), mirror.ask()
     mirror.take({look: [new]}, 2.0, second)
     assert mirror.take({look: [old]}, 3.0, first) is None
-    assert mirror.take({Look("service"): []}, 4.0, mirror.ask()) is not None
+    assert mirror.take({SwarmPart("service"): []}, 4.0, mirror.ask()) is not None
 
 
 def test_unparseable_object_does_not_hide_the_others() -> None:
     mirror, told = Mirror(), answers()
-    told[Look("service")][0]["Spec"]["UpdateConfig"] = {"Order": "sideways"}
+    told[SwarmPart("service")][0]["Spec"]["UpdateConfig"] = {"Order": "sideways"}
     mirror.take(told, 1.0)
     assert mirror.store.count("service") == 28
     assert "sideways" in "".join(mirror.unread.values())
@@ -136,7 +136,7 @@ def test_unparseable_object_does_not_hide_the_others() -> None:
 def test_a_rollback_has_the_version_of_the_spec_it_returned_to() -> None:
     mirror = Mirror()
     before = recorded("service_full3_running")
-    look = Look("service", "id", before["ID"])
+    look = SwarmPart("service", "id", before["ID"])
     mirror.take({look: [before]}, 1.0)
     first = mirror.store.service(before["ID"])
     updated = recorded("service_full3_updating")
@@ -157,25 +157,30 @@ def test_a_rollback_has_the_version_of_the_spec_it_returned_to() -> None:
 
 def test_a_question_for_one_service_reads_one_service(mirror: Mirror) -> None:
     service = mirror.store.by_name("service", "full")
-    watched = Watched(mirror.store)
+    watched = RecordingReader(mirror.store)
     watched.service(service.id)
     watched.tasks_of_service(service.id)
-    parts = {Look("service", "id", service.id): None, Look("task", "service", service.id): None}
+    parts = {
+        SwarmPart("service", "id", service.id): None,
+        SwarmPart("task", "service", service.id): None,
+    }
     assert watched.looks == parts
-    assert uncovered(watched.looks, (Look("task"),)) == (Look("service", "id", service.id),)
+    assert parts_to_fetch(watched.looks, (SwarmPart("task"),)) == (
+        SwarmPart("service", "id", service.id),
+    )
 
 
 def test_lookup_by_name_reads_all_services(mirror: Mirror) -> None:
-    watched = Watched(mirror.store)
+    watched = RecordingReader(mirror.store)
     watched.by_name("service", "nobody")
-    assert watched.looks == {Look("service"): None}
+    assert watched.looks == {SwarmPart("service"): None}
 
 
 def test_reading_all_tasks_requires_a_full_listing(mirror: Mirror) -> None:
-    with pytest.raises(NeedsAll):
-        list(Watched(mirror.store).tasks())
-    with pytest.raises(NeedsAll):
-        Watched(mirror.store).fork(1.0)
+    with pytest.raises(NeedsWholeSwarm):
+        list(RecordingReader(mirror.store).tasks())
+    with pytest.raises(NeedsWholeSwarm):
+        RecordingReader(mirror.store).fork(1.0)
 
 
 # -- changes
@@ -183,7 +188,7 @@ def test_reading_all_tasks_requires_a_full_listing(mirror: Mirror) -> None:
 
 def test_fields_that_are_not_known_survive_an_update() -> None:
     mirror, told = Mirror(), answers()
-    [data] = [one for one in told[Look("service")] if one["Spec"]["Name"] == "full"]
+    [data] = [one for one in told[SwarmPart("service")] if one["Spec"]["Name"] == "full"]
     data["Spec"]["Novelty"] = {"a": 1}
     data["Spec"]["TaskTemplate"]["ContainerSpec"]["Novelty"] = [2]
     for mount in data["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]:
@@ -256,5 +261,5 @@ def test_a_change_names_the_version_that_was_read(mirror: Mirror) -> None:
 def test_engine_errors_map_to_pyswarm_errors(
     status: int, text: str, kind: type[Exception], message: str
 ) -> None:
-    error = refusal(status, text)
+    error = error_from_response(status, text)
     assert type(error) is kind and message in error.message and "rpc" not in error.message

@@ -10,7 +10,7 @@ import pytest
 
 from engine_api_harness import talk, told
 from pyswarm.docker.api.events import encode
-from pyswarm.docker.api.host_info import Described, HostInfo
+from pyswarm.docker.api.host_info import HostInfo, ImageDescriptor
 from pyswarm.docker.api.host_operations import (
     HostState,
     HostStatus,
@@ -22,8 +22,8 @@ from pyswarm.docker.api.host_operations import (
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.operations import (
     ChangeSwarm,
-    Follow,
-    Live,
+    FollowCommits,
+    LiveState,
     Read,
     ResolveImage,
     ShowUnlockKey,
@@ -98,7 +98,7 @@ SWARM = Swarm("s1", root_ca=RootCAState(cert=b"PEM", worker_token="W", manager_t
 
 
 def reading(store: Store, **live: Any) -> Any:
-    return lambda ask: ask.question(store, Live("n1", **{"leader_id": "n1", **live}))
+    return lambda ask: ask.query(store, LiveState("n1", **{"leader_id": "n1", **live}))
 
 
 # -- system
@@ -354,7 +354,7 @@ def inspected(name: str, answer: Any) -> Any:
 def test_distribution_inspect_returns_the_manifest_or_an_error() -> None:
     wanted = recorded("distribution_ok")
     said = wanted["Descriptor"]
-    found = Described(
+    found = ImageDescriptor(
         said["mediaType"], said["digest"], said["size"], (Platform("linux", "amd64"),)
     )
     assert inspected("127.0.0.1:5000/busybox:latest", found) == (200, wanted)
@@ -443,7 +443,7 @@ def test_events_are_filtered(filters: Any, passes: bool) -> None:
 def test_event_time_parameters_are_parsed() -> None:
     answer, _ = talk("GET", "/v1.41/events?since=5&until=7.250000000")
     assert isinstance(answer, Streamed)
-    assert answer.source == Follow(
+    assert answer.source == FollowCommits(
         ("node", "service", "network", "secret", "config"), since=5.0, until=7.25
     )
     answer, _ = talk("GET", "/v1.41/events?until=7")

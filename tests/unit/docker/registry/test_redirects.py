@@ -32,7 +32,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Mapping[str, str],
             else RegistryResponse(200, {}, b"")
         )
 
-    monkeypatch.setattr(http, "_once", once)
+    monkeypatch.setattr(http, "_fetch_once", once)
     return found
 
 
@@ -51,7 +51,7 @@ async def test_redirect_error_omits_the_query_string(monkeypatch: pytest.MonkeyP
     async def once(url: str, *_: Any) -> RegistryResponse:
         return RegistryResponse(302, {"location": url}, b"")
 
-    monkeypatch.setattr(http, "_once", once)
+    monkeypatch.setattr(http, "_fetch_once", once)
     with pytest.raises(Unavailable) as caught:
         await fetch(HERE)
     assert str(caught.value).startswith('Get "https://here/token": too many redirects')
@@ -79,7 +79,7 @@ def mirrored(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str | None, byt
             401, {"www-authenticate": 'Bearer realm="https://tokens.test/"'}, b""
         )
 
-    monkeypatch.setattr(http, "_once", once)
+    monkeypatch.setattr(http, "_fetch_once", once)
     return found
 
 
@@ -110,7 +110,7 @@ async def test_authorization_is_dropped_on_a_redirect_to_http(
         sent.append(headers.get("Authorization"))
         return RegistryResponse(307 if url == HERE else 200, {"location": "http://here/"}, b"")
 
-    monkeypatch.setattr(http, "_once", once)
+    monkeypatch.setattr(http, "_fetch_once", once)
     await fetch(HERE, headers={"Authorization": "Basic eA=="}, may_be_plain=True)
     assert sent == ["Basic eA==", None]
 

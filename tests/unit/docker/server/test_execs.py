@@ -12,7 +12,7 @@ import trio
 
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.operations import RunExec
-from pyswarm.docker.server.execs import EXECS_MAX, FORGET_S, Execs
+from pyswarm.docker.server.execs import EXECS_MAX, RETENTION_S, Execs
 from pyswarm.errors import ResourceExhausted, Unimplemented
 from pyswarm.executors.process.execution import CommandFailed
 from pyswarm.model.engine import Command
@@ -123,13 +123,13 @@ async def test_unused_and_finished_execs_expire() -> None:
     never, runs, ended = world.create(), world.create(), world.create()
     await world.execs.start(runs)
     await world.execs.start(ended)
-    world.now += FORGET_S - 1
+    world.now += RETENTION_S - 1
     assert world.execs.show(never) is not None
     world.executions[1].exit_code = 0
     world.now += 1
     assert world.execs.show(never) is None and world.execs.show(runs) is not None
     assert world.execs.show(ended) is not None  # a second ago it was seen to run
-    world.now += FORGET_S
+    world.now += RETENTION_S
     assert world.execs.show(ended) is None and world.execs.show(runs) is not None
 
 

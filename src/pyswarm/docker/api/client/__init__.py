@@ -8,16 +8,22 @@ query needs, and :mod:`.calls` turns requests into calls of the API.
 from pyswarm.docker.api.client.calls import (
     Call as Call,
     call_for as call_for,
-    comparison as comparison,
+    comparison_call as comparison_call,
 )
 from pyswarm.docker.api.client.mirror import Mirror as Mirror
 from pyswarm.docker.api.client.read_set import (
     EVERYTHING as EVERYTHING,
-    Look as Look,
-    NeedsAll as NeedsAll,
-    Watched as Watched,
-    uncovered as uncovered,
+    NeedsWholeSwarm as NeedsWholeSwarm,
+    RecordingReader as RecordingReader,
+    SwarmPart as SwarmPart,
+    parts_to_fetch as parts_to_fetch,
 )
-from pyswarm.docker.api.client.refusals import refusal as refusal
-from pyswarm.docker.api.client.secret_digests import MARK as MARK, is_marked as is_marked
-from pyswarm.docker.api.client.versions import has_kind as has_kind, in_version as in_version
+from pyswarm.docker.api.client.refusals import error_from_response as error_from_response
+from pyswarm.docker.api.client.secret_digests import (
+    DIGEST_LABEL as DIGEST_LABEL,
+    has_matching_digest as has_matching_digest,
+)
+from pyswarm.docker.api.client.versions import (
+    adapt_to_version as adapt_to_version,
+    has_kind as has_kind,
+)

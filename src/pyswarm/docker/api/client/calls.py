@@ -14,7 +14,7 @@ import attrs
 
 from pyswarm.docker.api.client.mirror import Mirror
 from pyswarm.docker.api.client.patch import merge_change
-from pyswarm.docker.api.client.secret_digests import MARK, mark_of
+from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL, secret_digest
 from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
 from pyswarm.docker.api.convert.networks import show_network_request
 from pyswarm.docker.api.convert.nodes import show_node_spec
@@ -61,7 +61,7 @@ def call_for(request: Any, mirror: Mirror) -> Call:
     and ``OutOfSequence`` if the object is known to have changed."""
     make = _CALLS.get(type(request))
     if make is None:
-        what, hint = _MISSING.get(type(request), (f"take {type(request).__name__}", ""))
+        what, hint = _UNSUPPORTED.get(type(request), (f"take {type(request).__name__}", ""))
         raise Unimplemented(f"a Docker swarm cannot {what}", hint=hint)
     return make(request, mirror)
 
@@ -74,11 +74,13 @@ def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
         raise Unimplemented("Docker services do not wait for others to start first")
     _check_settings(request.spec)
     body = show_service_spec(request.spec)
-    return Call("POST", "/services/create", "service", body=body, headers=_auth(request.spec))
+    return Call(
+        "POST", "/services/create", "service", body=body, headers=_auth_header(request.spec)
+    )
 
 
 def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
-    document = _current(mirror, "service", request.service_id, request.version)
+    document = _current_json(mirror, "service", request.service_id, request.version)
     path = f"/services/{request.service_id}/update"
     query: dict[str, Any] = {"version": request.version}
     if request.resume:
@@ -105,7 +107,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
         *("POST", path, "service", request.service_id),
         query=query,
         body=merge_change(document["Spec"], old, new),
-        headers=_auth(request.spec),
+        headers=_auth_header(request.spec),
     )
 
 
@@ -122,7 +124,7 @@ def _check_settings(spec: ServiceSpec, known: Labels = no_labels) -> None:
             )
 
 
-def _auth(spec: ServiceSpec) -> dict[str, str]:
+def _auth_header(spec: ServiceSpec) -> dict[str, str]:
     """Return the header with the registry's credentials, which are not sent in the spec."""
     container = spec.task.container
     sealed = sealed_auth(container.registry_auth) if container is not None else None
@@ -148,7 +150,7 @@ def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirr
         spec = show_secret(Secret("", request.spec))["Spec"]
         if request.payload is not None:
             spec["Data"] = base64.b64encode(data).decode()
-            spec["Labels"] = _marked(mirror, spec["Name"], spec["Labels"], data)
+            spec["Labels"] = _labels_with_digest(mirror, spec["Name"], spec["Labels"], data)
         return Call("POST", "/secrets/create", "secret", body=spec)
     if request.spec.driver is not None:
         raise Unimplemented("Docker has no drivers for configs")
@@ -156,20 +158,20 @@ def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirr
     return Call("POST", "/configs/create", "config", body=spec)
 
 
-def _marked(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
-    """Return a secret's labels, with a mark (:mod:`.secret_digests`) if it belongs to a stack: only
-    stacks' secrets are compared."""
+def _labels_with_digest(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
+    """Return a secret's labels, with its digest (:mod:`.secret_digests`) if it belongs to a stack.
+    Only the secrets of stacks are ever compared."""
     token = mirror.store.swarm.root_ca.manager_token
     if not token or NAMESPACE not in labels:
         return labels
-    return {**labels, MARK: mark_of(token, name, payload)}
+    return {**labels, DIGEST_LABEL: secret_digest(token, name, payload)}
 
 
-def comparison(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
-    """Return a call that marks a secret. The engine refuses it as ``InvalidArgument`` if the secret
-    has another payload."""
-    document = _current(mirror, "secret", secret.id, secret.version)["Spec"]
-    labels = _marked(mirror, secret.spec.name, document.get("Labels") or {}, payload)
+def comparison_call(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
+    """Return a call that adds the digest label to a secret. The engine refuses it with
+    ``InvalidArgument`` if the secret has another payload."""
+    document = _current_json(mirror, "secret", secret.id, secret.version)["Spec"]
+    labels = _labels_with_digest(mirror, secret.spec.name, document.get("Labels") or {}, payload)
     return Call(
         *("POST", f"/secrets/{secret.id}/update", "secret", secret.id),
         query={"version": secret.version},
@@ -179,9 +181,9 @@ def comparison(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
 
 def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
     kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
-    document = _current(mirror, kind, request.id, request.version)
+    document = _current_json(mirror, kind, request.id, request.version)
     present = document["Spec"].get("Labels") or {}
-    mark = {MARK: present[MARK]} if MARK in present else {}
+    mark = {DIGEST_LABEL: present[DIGEST_LABEL]} if DIGEST_LABEL in present else {}
     return Call(
         *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
         query={"version": request.version},
@@ -193,7 +195,7 @@ def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirr
 
 
 def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
-    document = _current(mirror, "node", request.node_id, request.version)
+    document = _current_json(mirror, "node", request.node_id, request.version)
     node = mirror.store.node(request.node_id)
     assert node is not None
     if request.spec.membership is not node.spec.membership:
@@ -219,7 +221,7 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
             hint="docker swarm ca --rotate",
         )
     swarm = mirror.store.swarm
-    document = _current(mirror, "swarm", swarm.id, request.version)
+    document = _current_json(mirror, "swarm", swarm.id, request.version)
     query: dict[str, Any] = {
         "version": request.version,
         "rotateWorkerToken": bool(request.rotate_worker_token),
@@ -234,7 +236,7 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
     )
 
 
-def _current(mirror: Mirror, kind: str, id: str, version: int) -> Json:
+def _current_json(mirror: Mirror, kind: str, id: str, version: int) -> Json:
     """Return the engine's description of the object at the version that a change replaces."""
     document, known = mirror.said(kind, id), mirror.store.get(kind, id)
     if document is None or known is None:
@@ -244,7 +246,7 @@ def _current(mirror: Mirror, kind: str, id: str, version: int) -> Json:
     return document
 
 
-def _removal(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
+def _removal_factory(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
     def make(request: Any, mirror: Mirror) -> Call:
         id = getattr(request, field)
         return Call("DELETE", f"/{kind}s/{id}", kind, id)
@@ -259,7 +261,7 @@ def _remove_task(request: requests.RemoveTask, mirror: Mirror) -> Call:
     )
 
 
-_MISSING = {
+_UNSUPPORTED = {
     requests.MoveTasks: (
         "move single tasks",
         "`docker service update --force` reschedules all tasks of a service",
@@ -268,15 +270,15 @@ _MISSING = {
 _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
     requests.CreateService: _create_service,
     requests.UpdateService: _update_service,
-    requests.RemoveService: _removal("service", "service_id"),
+    requests.RemoveService: _removal_factory("service", "service_id"),
     requests.CreateNetwork: _create_network,
-    requests.RemoveNetwork: _removal("network", "id"),
+    requests.RemoveNetwork: _removal_factory("network", "id"),
     requests.CreateSecret: _create_payload,
     requests.CreateConfig: _create_payload,
     requests.UpdateSecret: _update_labels,
     requests.UpdateConfig_: _update_labels,
-    requests.RemoveSecret: _removal("secret", "id"),
-    requests.RemoveConfig: _removal("config", "id"),
+    requests.RemoveSecret: _removal_factory("secret", "id"),
+    requests.RemoveConfig: _removal_factory("config", "id"),
     requests.UpdateNode: _update_node,
     requests.RemoveNode: _remove_node,
     requests.UpdateSwarm: _update_swarm,

@@ -13,10 +13,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.docker.api.client.read_set import ALL_KINDS, Look
-from pyswarm.docker.api.client.secret_digests import without_mark
+from pyswarm.docker.api.client.read_set import ALL_KINDS, SwarmPart
+from pyswarm.docker.api.client.secret_digests import without_digest
 from pyswarm.docker.api.convert.objects import (
-    SIMPLE_NETWORKS,
+    NODE_LOCAL_NETWORKS,
     Json,
     attached_network_of,
     config_of,
@@ -32,12 +32,12 @@ from pyswarm.machine import Reason
 from pyswarm.model import MountType, Secret
 from pyswarm.store import Change, Commit, Store
 
-SEEN = Reason("seen")  # the reason of every change: an engine gives none
+CHANGE_REASON = Reason("seen")  # the reason of every change: an engine gives none
 
 
 def _secret_of(data: Json) -> Secret:
     secret = secret_of(data)
-    labels = without_mark(secret.spec.labels)
+    labels = without_digest(secret.spec.labels)
     return attrs.evolve(secret, spec=attrs.evolve(secret.spec, labels=labels))
 
 
@@ -49,10 +49,10 @@ _READERS = {
     "config": config_of,
 }
 
-UNREADABLE = (SwarmError, LookupError, TypeError, ValueError, AttributeError)
+CONVERSION_ERRORS = (SwarmError, LookupError, TypeError, ValueError, AttributeError)
 """The errors of converting an object that this version does not understand."""
 
-NOTHING: Json = {"Spec": {}}
+EMPTY_OBJECT: Json = {"Spec": {}}
 
 Draft = dict[str, dict[str, Any]]  # kind → id → the object as it is now, None if it is gone
 
@@ -63,13 +63,14 @@ class Mirror:
     def __init__(self) -> None:
         self.store: Store = Store()
         self.unread: dict[str, str] = {}
-        """Objects that could not be read, by kind and id, with the reason: they are left out."""
+        """The objects that could not be converted and are left out, by kind and id, each with the
+        reason."""
         self._json: dict[str, dict[str, Json]] = {kind: {} for kind in ALL_KINDS}
-        self._asked = 0
-        self._open: dict[int, None] = {}
+        self._query_count = 0
+        self._open_queries: dict[int, None] = {}
         self._latest_query: dict[tuple[str, str], int] = {}
-        """The number of the latest query that returned an object, kept while older queries are
-        open: answers overtake each other."""
+        """For each object, the number of the latest query that returned it. It is kept while older
+        queries are open, because answers can arrive out of order."""
         self._tasks = TaskConverter()
 
     def said(self, kind: str, id: str) -> Json | None:
@@ -78,43 +79,45 @@ class Mirror:
 
     def ask(self) -> int:
         """Begin a query; return its number, for :meth:`take` or :meth:`give_up`."""
-        self._asked += 1
-        self._open[self._asked] = None
-        return self._asked
+        self._query_count += 1
+        self._open_queries[self._query_count] = None
+        return self._query_count
 
     def give_up(self, asked: int) -> None:
         """End a query: no more answers will come."""
-        self._open.pop(asked, None)
-        if not self._open:
+        self._open_queries.pop(asked, None)
+        if not self._open_queries:
             self._latest_query.clear()
 
     def take(
-        self, answers: Mapping[Look, Sequence[Json]], now: float, asked: int = 0
+        self, answers: Mapping[SwarmPart, Sequence[Json]], now: float, asked: int = 0
     ) -> Commit | None:
         """Replace these parts by the answers. Return the changes, or None if there are none."""
         asked = asked or self.ask()
         try:
-            return self._take_all(answers, now, asked)
+            return self._apply_answers(answers, now, asked)
         finally:
             self.give_up(asked)
 
-    def _take_all(
-        self, answers: Mapping[Look, Sequence[Json]], now: float, asked: int
+    def _apply_answers(
+        self, answers: Mapping[SwarmPart, Sequence[Json]], now: float, asked: int
     ) -> Commit | None:
         draft: Draft = {kind: {} for kind in ALL_KINDS}
         for kind in ALL_KINDS:  # tasks last: they are read with their services
-            for look, items in answers.items():
-                if look.kind == kind:
-                    self._take(look, items, asked, draft)
-        self._follow_services(draft)
+            for part, items in answers.items():
+                if part.kind == kind:
+                    self._apply_answer(part, items, asked, draft)
+        self._refresh_service_tasks(draft)
         changes = {kind: self._changes(kind, found) for kind, found in draft.items()}
         if not any(changes.values()):
             return None
         seen = [one.new.version for found in changes.values() for one in found.values() if one.new]
         return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
 
-    def _take(self, look: Look, items: Sequence[Json], asked: int, draft: Draft) -> None:
-        kind, documents = look.kind, self._json[look.kind]
+    def _apply_answer(
+        self, part: SwarmPart, items: Sequence[Json], asked: int, draft: Draft
+    ) -> None:
+        kind, documents = part.kind, self._json[part.kind]
         found: dict[str, None] = {}
         for data in items:
             id = data["Id"] if kind == "network" else data["ID"]
@@ -122,7 +125,7 @@ class Mirror:
             if self._is_latest(kind, id, asked) and documents.get(id) != data:
                 documents[id] = data
                 self._read(kind, id, draft)
-        for id in [id for id in self._known(look) if id not in found]:
+        for id in [id for id in self._known_ids(part) if id not in found]:
             if not self._is_latest(kind, id, asked):
                 continue
             documents.pop(id, None)
@@ -136,47 +139,48 @@ class Mirror:
         self._latest_query[kind, id] = asked
         return True
 
-    def _known(self, look: Look) -> Iterable[str]:
-        """Return the ids that an answer to ``look`` would have if nothing had changed."""
-        if look.by == "id":
-            return (look.key,)
-        if look.by:
-            return [task.id for task in self.store.select("task", look.by, look.key)]
-        return self._json[look.kind]
+    def _known_ids(self, part: SwarmPart) -> Iterable[str]:
+        """Return the ids that an answer to ``part`` would have if nothing had changed."""
+        if part.by == "id":
+            return (part.key,)
+        if part.by:
+            return [task.id for task in self.store.select("task", part.by, part.key)]
+        return self._json[part.kind]
 
     def _read(self, kind: str, id: str, draft: Draft) -> None:
         """Convert the JSON of an object. One that this version does not understand must not hide
         all the others."""
         data = self._json[kind][id]
         try:
-            found = self._converted(kind, data, draft)
-        except UNREADABLE as problem:
+            found = self._convert(kind, data, draft)
+        except CONVERSION_ERRORS as problem:
             self.unread[f"{kind} {id}"] = str(problem) or repr(problem)
             found = None
         else:
             self.unread.pop(f"{kind} {id}", None)
         draft[kind][id] = found
 
-    def _converted(self, kind: str, data: Json, draft: Draft) -> Any:
+    def _convert(self, kind: str, data: Json, draft: Draft) -> Any:
         if kind not in ("service", "task"):
             return _READERS[kind](data)
         try:
             return self._with_mounts(kind, data, draft)
-        except UNREADABLE:
+        except CONVERSION_ERRORS:
             return self._with_mounts(kind, with_known_mounts(data), draft)
 
     def _with_mounts(self, kind: str, data: Json, draft: Draft) -> Any:
         if kind == "task":
-            return self._task(data, draft)
+            return self._convert_task(data, draft)
         return service_of(data, self.store.service(data["ID"]))
 
-    def _task(self, data: Json, draft: Draft) -> Any:
+    def _convert_task(self, data: Json, draft: Draft) -> Any:
         service_id = data.get("ServiceID", "")
         services = draft["service"]
         service = services[service_id] if service_id in services else self.store.service(service_id)
         for one in data.get("NetworksAttachments") or ():
             network = one.get("Network") or {}
-            if (network.get("Spec") or {}).get("Name") in SIMPLE_NETWORKS:  # in no list
+            # No list of networks includes it.
+            if (network.get("Spec") or {}).get("Name") in NODE_LOCAL_NETWORKS:
                 draft["network"].setdefault(network["ID"], attached_network_of(network))
         swarm = next(iter(draft["swarm"].values()), None)
         if swarm is None and self.store.has_swarm:
@@ -188,13 +192,13 @@ class Mirror:
         """Return a task with the networks that its service has beside the template, where old
         clients and docker-py put them: the engine attaches the task to them, but does not repeat
         them in its spec."""
-        beside = self._json["service"].get(service_id, NOTHING)["Spec"].get("Networks")
+        beside = self._json["service"].get(service_id, EMPTY_OBJECT)["Spec"].get("Networks")
         spec = data.get("Spec") or {}
         if not beside or spec.get("Networks"):
             return data
         return {**data, "Spec": {**spec, "Networks": beside}}
 
-    def _follow_services(self, draft: Draft) -> None:
+    def _refresh_service_tasks(self, draft: Draft) -> None:
         """Convert the tasks of changed services again."""
         for service_id, service in list(draft["service"].items()):
             if service is None:
@@ -206,44 +210,53 @@ class Mirror:
     def _changes(self, kind: str, found: Mapping[str, Any]) -> dict[str, Change]:
         """Return the actual changes of a kind; new objects in order of their creation."""
         changes = {}
-        for id, new in sorted(found.items(), key=_age):
+        for id, new in sorted(found.items(), key=_creation_order):
             old = self.store.get(kind, id)
             if old is not new and old != new:
-                changes[id] = Change(kind, old, new, SEEN)
+                changes[id] = Change(kind, old, new, CHANGE_REASON)
         return changes
 
 
-def _age(item: tuple[str, Any]) -> tuple[float, str]:
+def _creation_order(item: tuple[str, Any]) -> tuple[float, str]:
     id, thing = item
     return (0.0 if thing is None else thing.created_at, id)
 
 
-KNOWN = ("", *(str(kind) for kind in MountType if kind is not MountType.IMAGE))
-FIELDS = ("Source", "Target", "ReadOnly")
-SPECS = ("Spec", "PreviousSpec")
+KNOWN_MOUNT_TYPES = ("", *(str(kind) for kind in MountType if kind is not MountType.IMAGE))
+BIND_MOUNT_FIELDS = ("Source", "Target", "ReadOnly")
+SPEC_KEYS = ("Spec", "PreviousSpec")
 
 
 def with_known_mounts(data: Json) -> Json:
     """Return a service or task with bind mounts in place of mounts of unknown types. This is for
     reading only: a change is merged into the engine's own JSON."""
-    return {name: _known(value) if name in SPECS else value for name, value in data.items()}
+    return {
+        name: _spec_with_known_mounts(value) if name in SPEC_KEYS else value
+        for name, value in data.items()
+    }
 
 
-def _known(spec: Any) -> Any:
+def _spec_with_known_mounts(spec: Any) -> Any:
     """Convert the spec of a service, which has a template, or of a task, which is like one."""
     if not isinstance(spec, dict):
         return spec
     if "TaskTemplate" in spec:
-        return {**spec, "TaskTemplate": _known(spec["TaskTemplate"])}
+        return {**spec, "TaskTemplate": _spec_with_known_mounts(spec["TaskTemplate"])}
     container = spec.get("ContainerSpec")
     if not isinstance(container, dict) or not container.get("Mounts"):
         return spec
-    return {**spec, "ContainerSpec": {**container, "Mounts": [*_mounts(container["Mounts"])]}}
+    return {
+        **spec,
+        "ContainerSpec": {**container, "Mounts": [*_replace_unknown_mounts(container["Mounts"])]},
+    }
 
 
-def _mounts(mounts: list[Json]) -> Iterator[Json]:
+def _replace_unknown_mounts(mounts: list[Json]) -> Iterator[Json]:
     for mount in mounts:
-        if mount.get("Type", "").lower() in KNOWN:
+        if mount.get("Type", "").lower() in KNOWN_MOUNT_TYPES:
             yield mount
         else:
-            yield {"Type": "bind", **{name: mount[name] for name in FIELDS if name in mount}}
+            yield {
+                "Type": "bind",
+                **{name: mount[name] for name in BIND_MOUNT_FIELDS if name in mount},
+            }

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-IDENTITIES = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Name", "Kind")
+IDENTITY_FIELDS = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Name", "Kind")
 """Fields that identify an item in a list; the first one that an item has counts."""
 
 
@@ -24,11 +24,11 @@ def merge_change(original: Any, old: Any, new: Any) -> Any:
                 result[key] = merge_change(original.get(key), old.get(key), value)
         return result
     if isinstance(original, list) and isinstance(old, list) and isinstance(new, list):
-        return [_item(original, old, one) for one in new]
+        return [_merge_item(original, old, one) for one in new]
     return new
 
 
-def _item(original: list[Any], old: list[Any], new: Any) -> Any:
+def _merge_item(original: list[Any], old: list[Any], new: Any) -> Any:
     """Return one item of a list, merged into its former JSON, wherever that was in the list."""
     if len(original) != len(old) or not isinstance(new, dict):
         return new
@@ -44,4 +44,4 @@ def _item(original: list[Any], old: list[Any], new: Any) -> Any:
 def _identity(item: Any) -> tuple[str, Any] | None:
     if not isinstance(item, dict):
         return None
-    return next(((name, item[name]) for name in IDENTITIES if item.get(name)), None)
+    return next(((name, item[name]) for name in IDENTITY_FIELDS if item.get(name)), None)

@@ -13,11 +13,12 @@ from typing import Any, NamedTuple
 
 from pyswarm.store import Reader, Store, Transaction
 
-PARTS_MAX = 8  # parts of one kind that are fetched one by one; beyond, the whole list costs less
+# The most parts of one kind that are fetched one by one; for more, the whole list is cheaper.
+PARTS_MAX = 8
 ALL_KINDS = ("swarm", "node", "service", "network", "secret", "config", "task")
 
 
-class Look(NamedTuple):
+class SwarmPart(NamedTuple):
     """A part of a swarm: all objects of a kind, the one with an ``id``, or the tasks of a
     ``service`` or ``node``."""
 
@@ -26,31 +27,31 @@ class Look(NamedTuple):
     key: str = ""
 
 
-EVERYTHING = tuple(map(Look, ALL_KINDS))
-_ALL_TASKS = Look("task")  # almost all of a swarm
+EVERYTHING = tuple(map(SwarmPart, ALL_KINDS))
+_ALL_TASKS = SwarmPart("task")  # almost all of a swarm
 
 
-class NeedsAll(Exception):
+class NeedsWholeSwarm(Exception):
     """The query reads the whole swarm, so it is useless to continue with old data."""
 
 
-class Watched(Reader):
+class RecordingReader(Reader):
     """A reader of a store that records in ``looks``, in order, what is read."""
 
     __slots__ = ("_store", "looks")
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.looks: dict[Look, None] = {}
+        self.looks: dict[SwarmPart, None] = {}
 
     @property
     def version(self) -> int:  # type: ignore[override]
-        """The store's own value."""
+        """The version of the underlying store."""
         return self._store.version
 
     @property
     def stamp(self) -> float:
-        """The store's own value."""
+        """The time stamp of the underlying store."""
         return self._store.stamp
 
     @property
@@ -58,48 +59,50 @@ class Watched(Reader):
         return self._store.as_of
 
     def fork(self, now: float) -> Transaction:
-        """Raise ``NeedsAll``: a trial may read anything."""
-        raise NeedsAll
+        """Raise ``NeedsWholeSwarm``: a trial may read anything."""
+        raise NeedsWholeSwarm
 
     def get(self, kind: str, id: str) -> Any:
         found = self._store.get(kind, id)
-        self._note(Look(kind, "id", id) if found is not None else Look(kind))
+        self._record(SwarmPart(kind, "id", id) if found is not None else SwarmPart(kind))
         return found
 
     def all(self, kind: str) -> Iterator[Any]:
-        self._note(Look(kind))
+        self._record(SwarmPart(kind))
         return self._store.all(kind)
 
     def count(self, kind: str) -> int:
-        self._note(Look(kind))
+        self._record(SwarmPart(kind))
         return self._store.count(kind)
 
     def ids_with_prefix(self, kind: str, prefix: str) -> list[str]:
-        self._note(Look(kind))
+        self._record(SwarmPart(kind))
         return self._store.ids_with_prefix(kind, prefix)
 
     def select(self, kind: str, index: str, key: Any) -> list[Any]:
         if kind == "task" and index in ("service", "node"):
-            self._note(Look(kind, index, key))
+            self._record(SwarmPart(kind, index, key))
         elif kind == "task" and index == "slot":
-            self._note(Look(kind, "service", key[0]))
+            self._record(SwarmPart(kind, "service", key[0]))
         else:
-            self._note(Look(kind))
+            self._record(SwarmPart(kind))
         return self._store.select(kind, index, key)
 
-    def _note(self, look: Look) -> None:
-        if look == _ALL_TASKS:
-            raise NeedsAll
-        if look.kind in ALL_KINDS:  # an engine reports no other kind
-            self.looks[look] = None
+    def _record(self, part: SwarmPart) -> None:
+        if part == _ALL_TASKS:
+            raise NeedsWholeSwarm
+        if part.kind in ALL_KINDS:  # an engine reports no other kind
+            self.looks[part] = None
 
 
-def uncovered(looks: Iterable[Look], known: Collection[Look]) -> tuple[Look, ...]:
+def parts_to_fetch(
+    looks: Iterable[SwarmPart], known: Collection[SwarmPart]
+) -> tuple[SwarmPart, ...]:
     """Return the parts that must still be fetched, as few as possible."""
-    missing = [look for look in looks if look not in known and Look(look.kind) not in known]
-    found: dict[Look, None] = {}
-    for look in missing:
-        same = [other for other in missing if other.kind == look.kind]
-        whole = Look(look.kind)
-        found[whole if whole in same or len(same) > PARTS_MAX else look] = None
+    missing = [part for part in looks if part not in known and SwarmPart(part.kind) not in known]
+    found: dict[SwarmPart, None] = {}
+    for part in missing:
+        same = [other for other in missing if other.kind == part.kind]
+        whole = SwarmPart(part.kind)
+        found[whole if whole in same or len(same) > PARTS_MAX else part] = None
     return tuple(found)

@@ -40,7 +40,7 @@ LEADERLESS = "leaderless"
 
 NO_LEADER = "an election takes up to 20 s, and needs more than half of the managers"
 
-_BY_WORDS: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
+_BY_MESSAGE: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
     ("update out of sequence", errors.OutOfSequence, "read it again and retry"),
     ("does not have a leader", errors.Unavailable, NO_LEADER),
     ("is not a swarm manager", errors.FailedPrecondition, "connect to a manager: docker node ls"),
@@ -49,11 +49,11 @@ _BY_WORDS: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
 """Errors that only the message identifies, since their code is ``Unknown``."""
 
 
-def refusal(status: int, text: str) -> errors.SwarmError:
+def error_from_response(status: int, text: str) -> errors.SwarmError:
     """Return the error for an engine's answer, without the prefix of the managers' transport."""
     relayed = _RELAYED.fullmatch(text.strip())
     name, description = relayed.groups() if relayed is not None else ("", text.strip())
-    for words, kind, hint in _BY_WORDS:
+    for words, kind, hint in _BY_MESSAGE:
         if words in description:
             details = {LEADERLESS: True} if kind is errors.Unavailable else {}
             return kind(description, hint=hint, details=details)

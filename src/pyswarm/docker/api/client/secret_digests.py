@@ -1,14 +1,14 @@
-"""Keyed digests (*marks*) of secrets on a Docker swarm, by which an unchanged secret is recognized.
+"""Keyed digests of the secrets on a Docker swarm, by which an unchanged secret is recognized.
 
 Docker never shows a secret's payload. Its labels are visible to all who may query the engine, and
-end up in backups and dashboards, so a plain digest there would let anybody test passwords. The mark
-is a digest under a key that is known only to those who can read the secret anyway: the managers'
+end up in backups and dashboards, so a plain digest there would let anybody test passwords. The
+digest therefore has a key that is known only to those who can read the secret anyway: the managers'
 join token, with which a node becomes a manager. It covers the name, so equal secrets have different
-marks.
+digests.
 
-A rotation of the token invalidates every mark. In that case, and if the docker CLI has rewritten
-the labels, the engine itself compares: it accepts an update of a secret's labels that has the same
-payload, and refuses any other.
+A rotation of the token invalidates every digest. In that case, and if the docker CLI has rewritten
+the labels, the engine itself compares the payloads: it accepts an update of a secret's labels that
+has the same payload, and refuses any other.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from collections.abc import Mapping
 
 from pyswarm.docker.api.convert.objects import Json
 
-MARK = "org.pyswarm.payload"  # the label. Handles do not show it.
+DIGEST_LABEL = "org.pyswarm.payload"  # handles do not show this label
 
 
-def mark_of(token: str, name: str, payload: bytes) -> str:
-    """Return the mark for a secret's name and payload; ``token`` is the managers' join token."""
+def secret_digest(token: str, name: str, payload: bytes) -> str:
+    """Return the digest of a secret's name and payload; ``token`` is the managers' join token."""
     return hmac.new(token.encode(), name.encode() + b"\0" + payload, "sha256").hexdigest()
 
 
-def is_marked(said: Json, token: str, payload: bytes) -> bool:
-    """Whether the mark of a secret, as the engine describes it, is that of this payload."""
+def has_matching_digest(said: Json, token: str, payload: bytes) -> bool:
+    """Whether a secret, whose JSON is ``said``, has the digest of this payload."""
     spec = said["Spec"]
-    mark = (spec.get("Labels") or {}).get(MARK, "")
-    return bool(token) and hmac.compare_digest(mark, mark_of(token, spec["Name"], payload))
+    mark = (spec.get("Labels") or {}).get(DIGEST_LABEL, "")
+    return bool(token) and hmac.compare_digest(mark, secret_digest(token, spec["Name"], payload))
 
 
-def without_mark(labels: Mapping[str, str]) -> dict[str, str]:
+def without_digest(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the labels that users gave."""
-    return {name: value for name, value in labels.items() if name != MARK}
+    return {name: value for name, value in labels.items() if name != DIGEST_LABEL}

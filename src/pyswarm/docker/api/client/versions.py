@@ -15,8 +15,8 @@ from pyswarm.errors import FailedPrecondition, Unimplemented
 Version = tuple[int, ...]
 
 KINDS_SINCE: dict[str, Version] = {"secret": (1, 25), "config": (1, 30)}  # Docker 1.13 and 17.06
-ROLLBACK_SINCE: Version = (1, 28)  # before, a client writes the previous spec itself
-TASK_NETWORKS_SINCE: Version = (1, 29)  # before, tasks' networks were beside their template
+ROLLBACK_SINCE: Version = (1, 28)  # with older engines, a client writes the previous spec itself
+TASK_NETWORKS_SINCE: Version = (1, 29)  # older engines have the networks beside the task template
 
 
 def has_kind(api: Version, kind: str) -> bool:
@@ -24,7 +24,7 @@ def has_kind(api: Version, kind: str) -> bool:
     return api >= KINDS_SINCE.get(kind, ())
 
 
-def in_version(call: Call, api: Version, said: Json | None) -> Call:
+def adapt_to_version(call: Call, api: Version, said: Json | None) -> Call:
     """Return the call as engines of this version expect it. ``said`` is the JSON of the object.
 
     Raises ``Unimplemented`` for kinds of objects that they do not have.

@@ -37,7 +37,7 @@ from pyswarm.model import (
 ISOLATIONS = ("process", "hyperv")  # any other word means Docker's `default`
 
 
-PLAIN = {
+PLAIN_FIELDS = {
     "Image": "image",
     "Command": "command",
     "Args": "args",
@@ -81,7 +81,7 @@ def container_of(data: GoStruct, pids: int) -> ContainerSpec:
     """Convert a decoded body to a container spec; ``pids`` comes from the resource limits."""
     isolation = data.text("Isolation").lower()
     return ContainerSpec(
-        **{"image": "", **data.plain(PLAIN)},
+        **{"image": "", **data.plain(PLAIN_FIELDS)},
         privileges=_privileges_of(data.pointer("Privileges")),  # first, to report its errors first
         configs=data.converted("Configs", _config_of),
         mounts=data.converted("Mounts", mount_of),
@@ -131,7 +131,7 @@ def show_container(spec: ContainerSpec, given: Collection[str] = ()) -> dict[str
             Sysctls=dict(spec.sysctls),
             CapabilityAdd=spec.capability_add,
             CapabilityDrop=spec.capability_drop,
-            Ulimits=[ULIMIT.whole(one) for one in spec.ulimits],
+            Ulimits=[ULIMIT.show_all_fields(one) for one in spec.ulimits],
             OomScoreAdj=spec.oom_score_adj,
         ),
     }
@@ -245,7 +245,7 @@ def _show_privileges(privileges: Privileges | None) -> dict[str, Any] | None:
             "File": credentials.file,
             "Registry": credentials.registry,
         },
-        "SELinuxContext": None if selinux is None else SELINUX.whole(selinux),
+        "SELinuxContext": None if selinux is None else SELINUX.show_all_fields(selinux),
         **omitempty(
             Seccomp=seccomp,
             AppArmor=omitempty(Mode=privileges.apparmor_mode),

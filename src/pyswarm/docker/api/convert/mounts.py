@@ -12,9 +12,9 @@ from pyswarm.docker.api.convert.parts import (
     GoStruct,
     StructMapping,
     driver,
+    go_quote,
     nonnull,
     omitempty,
-    quoted,
 )
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
@@ -89,7 +89,7 @@ def _type_of(word: str) -> MountType:
     for kind in MountType:
         if str(kind) == word.lower() and kind is not MountType.IMAGE:
             return kind
-    raise InvalidArgument(f"invalid MountType: {quoted(word)}")
+    raise InvalidArgument(f"invalid MountType: {go_quote(word)}")
 
 
 def _bind_of(data: GoStruct | None) -> BindOptions | None:
@@ -98,7 +98,7 @@ def _bind_of(data: GoStruct | None) -> BindOptions | None:
         return None
     propagation = options.propagation.lower()
     if propagation and propagation not in PROPAGATIONS:
-        raise InvalidArgument(f"invalid MountPropagation: {quoted(options.propagation)}")
+        raise InvalidArgument(f"invalid MountPropagation: {go_quote(options.propagation)}")
     options = attrs.evolve(options, propagation=propagation)
     return None if options == BindOptions() else options
 

@@ -7,20 +7,20 @@ from typing import Any
 from pyswarm.docker.api.convert.parts import (
     GoStruct,
     StructMapping,
+    common_fields,
     driver,
-    head,
     name_and_labels,
     omitempty,
-    text_map,
+    sorted_map,
 )
 from pyswarm.docker.api.messages import ApiVersion
-from pyswarm.docker.api.rendering import time_text
+from pyswarm.docker.api.rendering import format_time
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.objects import PREDEFINED_LABEL as PREDEFINED_LABEL
 
 SCOPE = "swarm"
 IPAM_DRIVER = "default"
-SWARMS_OWN = NetworkSpec(name="ingress", ingress=True)
+DEFAULT_INGRESS = NetworkSpec(name="ingress", ingress=True)
 """The network that every new swarm creates itself, without a request that describes it."""
 
 WITH_IPV4: ApiVersion = (1, 48)  # the first version that shows whether a network has IPv4
@@ -29,7 +29,7 @@ WITH_IPV4: ApiVersion = (1, 48)  # the first version that shows whether a networ
 RANGE = StructMapping(
     IPAMConfig, Subnet="subnet", IPRange="range", Gateway="gateway", AuxiliaryAddresses="reserved"
 )
-SWARMS_RANGE = StructMapping(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
+ATTACHMENT_RANGE = StructMapping(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
 """The same range in a task's attachment."""
 
 
@@ -67,7 +67,7 @@ def show_network_request(spec: NetworkSpec) -> dict[str, Any]:
         "Attachable": spec.attachable,
         "IPAM": {
             "Driver": spec.ipam.driver,
-            "Config": [RANGE.whole(one) for one in spec.ipam.configs],
+            "Config": [RANGE.show_all_fields(one) for one in spec.ipam.configs],
             "Options": dict(spec.ipam.options),
         },
         "Options": dict(spec.driver_options),
@@ -84,7 +84,7 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
         version,
         Name=spec.name,
         Id=network.id,
-        Created=time_text(network.created_at),
+        Created=format_time(network.created_at),
         Scope=SCOPE,
         Driver=spec.driver,
         EnableIPv6=spec.ipv6,
@@ -127,7 +127,7 @@ def network_resource(version: ApiVersion, **raw: Any) -> dict[str, Any]:
 
 def _options(network: Network) -> dict[str, str]:
     """Return the requested driver options, and those that the driver chose (VXLAN ids)."""
-    return text_map({**network.spec.driver_options, **network.driver_state})
+    return sorted_map({**network.spec.driver_options, **network.driver_state})
 
 
 # -- in a task
@@ -137,18 +137,18 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     """Convert a network to JSON as part of a task's attachment."""
     spec = network.spec
     shown = {
-        **head(network),
+        **common_fields(network),
         "Spec": {
             **name_and_labels(spec.name, spec.labels),
             "DriverConfiguration": {}
-            if spec == SWARMS_OWN
+            if spec == DEFAULT_INGRESS
             else driver(spec.driver, spec.driver_options),
             **omitempty(
                 IPv6Enabled=spec.ipv6,
                 Internal=spec.internal,
                 Attachable=spec.attachable,
                 Ingress=spec.ingress,
-                IPAMOptions=_show_wanted(spec),
+                IPAMOptions=_show_requested_ipam(spec),
                 ConfigFrom=omitempty(Network=spec.config_from),
             ),
             "Scope": SCOPE,
@@ -158,18 +158,18 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     if network.ipam:
         shown["IPAMOptions"] = {
             "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
-            "Configs": [SWARMS_RANGE.show(one) for one in network.ipam],
+            "Configs": [ATTACHMENT_RANGE.show(one) for one in network.ipam],
         }
     return shown
 
 
-def _show_wanted(spec: NetworkSpec) -> dict[str, Any]:
+def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:
     """Return the IPAM options that were requested; empty for the swarm's own network."""
-    if spec == SWARMS_OWN:
+    if spec == DEFAULT_INGRESS:
         return {"Driver": {}}
     if not spec.ipam.driver and not spec.ipam.configs:
         return {}
     return {
         "Driver": driver(spec.ipam.driver, spec.ipam.options),
-        **omitempty(Configs=[SWARMS_RANGE.show(one) for one in spec.ipam.configs]),
+        **omitempty(Configs=[ATTACHMENT_RANGE.show(one) for one in spec.ipam.configs]),
     }

@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 
 from pyswarm.docker.api.convert.parts import (
     GoStruct,
-    head,
+    common_fields,
+    go_quote,
     host_of,
     name_and_labels,
     nonnull,
     omitempty,
-    quoted,
 )
 from pyswarm.docker.api.convert.tasks import show_platform, show_resources
 from pyswarm.errors import InvalidArgument
@@ -29,7 +29,7 @@ from pyswarm.model.session import (
 
 E = TypeVar("E", bound=Enum)
 
-OWN_LABELS = (
+INTERNAL_LABELS = (
     FORMAT_LABEL,
     VERSION_LABEL,
     OVERLAY_LABEL,
@@ -49,7 +49,7 @@ def node_spec_of(data: GoStruct, membership: Membership) -> NodeSpec:
     return NodeSpec(
         name=data.text("Name"),
         labels=data.map("Labels"),
-        desired_role=_word(Role, "Role", data.text("Role")),
+        desired_role=_parse_enum(Role, "Role", data.text("Role")),
         membership=membership,
         availability=availability_of(data.text("Availability")),
     )
@@ -57,14 +57,14 @@ def node_spec_of(data: GoStruct, membership: Membership) -> NodeSpec:
 
 def availability_of(word: str) -> Availability:
     """Parse an availability, ignoring case."""
-    return _word(Availability, "Availability", word)
+    return _parse_enum(Availability, "Availability", word)
 
 
-def _word(kind: type[E], what: str, word: str) -> E:
+def _parse_enum(kind: type[E], what: str, word: str) -> E:
     for one in kind:
         if str(one) == word.lower():
             return one
-    raise InvalidArgument(f"invalid {what}: {quoted(word)}")
+    raise InvalidArgument(f"invalid {what}: {go_quote(word)}")
 
 
 def show_node_spec(spec: NodeSpec) -> dict[str, Any]:
@@ -78,7 +78,7 @@ def show_node_spec(spec: NodeSpec) -> dict[str, Any]:
 def show_node(node: Node, is_leader: bool, reachability: str) -> dict[str, Any]:
     """Convert a node to JSON. The store does not know leadership and reachability."""
     return {
-        **head(node),
+        **common_fields(node),
         "Spec": show_node_spec(node.spec),
         "Description": _show_description(node.description or NodeDescription()),
         "Status": {
@@ -100,7 +100,9 @@ def _show_manager(node: Node, is_leader: bool, reachability: str) -> dict[str, A
 
 def _show_description(description: NodeDescription) -> dict[str, Any]:
     plugins = sorted((plugin.type, plugin.name) for plugin in description.plugins)
-    labels = {key: text for key, text in description.engine_labels.items() if key not in OWN_LABELS}
+    labels = {
+        key: text for key, text in description.engine_labels.items() if key not in INTERNAL_LABELS
+    }
     return {
         **omitempty(Hostname=description.hostname),
         "Platform": show_platform(description.platform),

@@ -23,7 +23,7 @@ from pyswarm.docker.api.bodies import Struct, WrongType
 from pyswarm.docker.api.convert import shapes
 from pyswarm.docker.api.convert.networks import network_spec_of
 from pyswarm.docker.api.convert.nodes import node_spec_of
-from pyswarm.docker.api.convert.parts import GoStruct, member
+from pyswarm.docker.api.convert.parts import GoStruct, enum_member
 from pyswarm.docker.api.convert.payloads import config_spec_of, secret_spec_of, unsealed
 from pyswarm.docker.api.convert.services import endpoint_spec_of, port_of, service_spec_of
 from pyswarm.docker.api.convert.tasks import generic_of
@@ -61,7 +61,7 @@ from pyswarm.model.objects import VXLAN_OPTION, Endpoint
 Json = Mapping[str, Any]
 E = TypeVar("E", bound=Enum)
 
-SIMPLE_NETWORKS = ("host", "bridge")  # networks of each node that services may ask for by name
+NODE_LOCAL_NETWORKS = ("host", "bridge")  # networks of each node that services may ask for by name
 _ROLLING_BACK = (
     UpdateState.ROLLBACK_STARTED,
     UpdateState.ROLLBACK_PAUSED,
@@ -82,12 +82,12 @@ def decode_part(shape: Struct, data: Any) -> GoStruct:
     Raises ``InvalidArgument`` if the response is malformed.
     """
     try:
-        return GoStruct(shape.take(data or {}, ""))
+        return GoStruct(shape.convert(data or {}, ""))
     except WrongType as problem:
         raise InvalidArgument(f"invalid response from the engine: {problem}") from None
 
 
-def _head(data: Json) -> dict[str, Any]:
+def _common_fields(data: Json) -> dict[str, Any]:
     """Return the fields that every object has."""
     return {
         "id": data["ID"],
@@ -110,11 +110,11 @@ def node_of(data: Json) -> Node:
     """Convert a node. Only ``data["ManagerStatus"]`` says whether it leads and can be reached."""
     status, manager = data.get("Status") or {}, data.get("ManagerStatus")
     return Node(
-        **_head(data),
+        **_common_fields(data),
         spec=node_spec_of(decode_part(shapes.NODE_SPEC, data.get("Spec")), Membership.ACCEPTED),
         role=Role.WORKER if manager is None else Role.MANAGER,
         description=_description_of(data.get("Description") or {}),
-        state=member(NodeState, status.get("State") or "", NodeState.UNKNOWN),
+        state=enum_member(NodeState, status.get("State") or "", NodeState.UNKNOWN),
         message=status.get("Message", ""),
         addr=status.get("Addr", ""),
         manager=None if manager is None else ManagerStatus(0, manager.get("Addr", "")),
@@ -174,7 +174,7 @@ def attached_network_of(data: Json) -> Network:
     wanted, given = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
     raw = spec.get("DriverConfiguration") or {}
     return Network(
-        **_head(data),
+        **_common_fields(data),
         spec=NetworkSpec(
             name=spec.get("Name", ""),
             labels=spec.get("Labels") or {},
@@ -203,22 +203,25 @@ def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
 def secret_of(data: Json) -> Secret:
     """Convert a secret, without its payload, which no engine reveals."""
     return Secret(
-        **_head(data), spec=secret_spec_of(decode_part(shapes.SECRET_SPEC, data.get("Spec")))
+        **_common_fields(data),
+        spec=secret_spec_of(decode_part(shapes.SECRET_SPEC, data.get("Spec"))),
     )
 
 
 def config_of(data: Json) -> Config:
     """Convert a config with its payload, which is not a secret."""
     spec = decode_part(shapes.CONFIG_SPEC, data.get("Spec"))
-    return Config(**_head(data), spec=config_spec_of(spec), payload=unsealed(spec.data("Data")))
+    return Config(
+        **_common_fields(data), spec=config_spec_of(spec), payload=unsealed(spec.data("Data"))
+    )
 
 
 def swarm_of(data: Json) -> Swarm:
     """Convert the swarm's own object, with its join tokens if the answer has them."""
     tls, tokens = tls_of(data.get("TLSInfo") or {}), data.get("JoinTokens") or {}
     return Swarm(
-        **_head(data),
-        spec=swarm_spec_of(dict(SWARM_SPEC.take(data.get("Spec") or {}, ""))),
+        **_common_fields(data),
+        spec=swarm_spec_of(dict(SWARM_SPEC.convert(data.get("Spec") or {}, ""))),
         root_ca=RootCAState(
             cert=tls.trust_root,
             worker_token=tokens.get("Worker", ""),
@@ -241,7 +244,7 @@ def service_of(data: Json, before: Service | None = None) -> Service:
     spec = service_spec_of(decode_part(shapes.SERVICE_SPEC, data.get("Spec")))
     previous = data.get("PreviousSpec")
     service = Service(
-        **_head(data),
+        **_common_fields(data),
         spec=spec,
         previous_spec=None
         if previous is None
@@ -294,7 +297,7 @@ def _update_status_of(data: Json | None) -> UpdateStatus | None:
     if not data or not data.get("State"):
         return None
     return UpdateStatus(
-        state=member(UpdateState, data["State"], UpdateState.UPDATING),
+        state=enum_member(UpdateState, data["State"], UpdateState.UPDATING),
         message=data.get("Message", ""),
         started_at=time_of(data.get("StartedAt")),
         completed_at=time_of(data.get("CompletedAt")),

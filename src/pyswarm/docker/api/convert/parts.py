@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import attrs
 
-from pyswarm.docker.api.rendering import time_text
+from pyswarm.docker.api.rendering import format_time
 from pyswarm.model.labels import Labels, no_labels
 
 E = TypeVar("E", bound=Enum)
@@ -54,16 +54,16 @@ def duration_or_none(amount: float | None) -> int | None:
     return None if amount is None else duration(amount)
 
 
-def number(amount: float) -> float:
+def json_number(amount: float) -> float:
     return int(amount) if amount == int(amount) else amount
 
 
-def quoted(text: str) -> str:
+def go_quote(text: str) -> str:
     """Quote a string like Go's ``%q``."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def member(kind: type[E], word: str, default: E) -> E:
+def enum_member(kind: type[E], word: str, default: E) -> E:
     """Return the enum's member that ``word`` names, ignoring case; ``default`` if there is none."""
     lowered = word.lower()
     return next((one for one in kind if str(one) == lowered), default)
@@ -78,13 +78,13 @@ def driver(name: str, options: Labels) -> dict[str, Any]:
     return omitempty(Name=name, Options=dict(options))
 
 
-def head(obj: Any) -> dict[str, Any]:
+def common_fields(obj: Any) -> dict[str, Any]:
     """Return the fields that every object has: id, version and times."""
     return {
         "ID": obj.id,
         "Version": version(obj.version),
-        "CreatedAt": time_text(obj.created_at),
-        "UpdatedAt": time_text(obj.updated_at),
+        "CreatedAt": format_time(obj.created_at),
+        "UpdatedAt": format_time(obj.updated_at),
     }
 
 
@@ -101,7 +101,7 @@ def host_of(addr: str) -> str:
     return host.removeprefix("[").removesuffix("]")
 
 
-def text_map(content: Mapping[str, str]) -> dict[str, str]:
+def sorted_map(content: Mapping[str, str]) -> dict[str, str]:
     """Return a map sorted by its keys, as in Go."""
     return dict(sorted(content.items()))
 
@@ -171,8 +171,11 @@ class GoStruct:
 
 
 class StructMapping(Generic[T]):
-    """A Go struct and the class of the model with the same fields, under other names: the keywords,
-    in Go's order. ``durations`` are the model's names of fields that Go has in nanoseconds."""
+    """Maps a Go struct to a class of the model that has the same fields under other names.
+
+    The keywords pair the names, in Go's order. ``durations`` are the model's names of the fields
+    that Go stores in nanoseconds.
+    """
 
     def __init__(self, cls: type[T], *, durations: Sequence[str] = (), **names: str) -> None:
         self._cls = cls
@@ -193,10 +196,10 @@ class StructMapping(Generic[T]):
         return self._cls(**found)
 
     def show(self, value: T | None) -> dict[str, Any] | None:
-        """Convert a value to JSON, without its empty fields; None stays."""
-        return None if value is None else omitempty(**self.whole(value))
+        """Convert a value to JSON, without its empty fields. None is returned unchanged."""
+        return None if value is None else omitempty(**self.show_all_fields(value))
 
-    def whole(self, value: T) -> dict[str, Any]:
+    def show_all_fields(self, value: T) -> dict[str, Any]:
         """Convert a value to JSON with all fields."""
         shown = {}
         for key, name in self._names.items():

@@ -7,8 +7,8 @@ from typing import Any
 
 from pyswarm.docker.api.convert.parts import (
     GoStruct,
+    common_fields,
     driver,
-    head,
     name_and_labels,
     nonnull,
     omitempty,
@@ -54,7 +54,7 @@ def _templating_of(data: GoStruct) -> dict[str, Any]:
 def show_secret(secret: Secret) -> dict[str, Any]:
     spec = secret.spec
     return {
-        **head(secret),
+        **common_fields(secret),
         "Spec": {
             **name_and_labels(spec.name, spec.labels),
             **nonnull(Driver=spec.driver and driver(spec.driver.name, spec.driver.options)),
@@ -67,7 +67,7 @@ def show_config(config: Config, data: bytes) -> dict[str, Any]:
     """Convert a config to JSON with its plain payload."""
     spec = config.spec
     return {
-        **head(config),
+        **common_fields(config),
         "Spec": {
             **name_and_labels(spec.name, spec.labels),
             **omitempty(Data=base64.b64encode(data).decode()),

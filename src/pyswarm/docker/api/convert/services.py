@@ -9,25 +9,25 @@ import attrs
 
 from pyswarm.docker.api.convert.parts import (
     GoStruct,
+    common_fields,
     duration,
-    head,
-    member,
+    enum_member,
+    go_quote,
+    json_number,
     name_and_labels,
     nonnull,
-    number,
     omitempty,
-    quoted,
     seconds,
     version,
 )
 from pyswarm.docker.api.convert.tasks import (
     PLUGIN,
-    decodable,
     show_port,
     show_task_spec,
     task_spec_of,
+    without_invalid_name_servers,
 )
-from pyswarm.docker.api.rendering import time_text
+from pyswarm.docker.api.rendering import format_time
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     DNSConfig,
@@ -97,7 +97,7 @@ def show_service(service: Service) -> dict[str, Any]:
     """Convert a service to JSON, without the number of its tasks."""
     previous = service.previous_spec
     return {
-        **head(service),
+        **common_fields(service),
         "Spec": _show_stored_spec(service.spec),
         **nonnull(PreviousSpec=None if previous is None else _show_stored_spec(previous)),
         "Endpoint": _show_endpoint(service),
@@ -109,7 +109,7 @@ def show_service(service: Service) -> dict[str, Any]:
 
 
 def _show_stored_spec(spec: ServiceSpec) -> dict[str, Any]:
-    task = decodable(spec.task)
+    task = without_invalid_name_servers(spec.task)
     return show_service_spec(spec if task is spec.task else attrs.evolve(spec, task=task))
 
 
@@ -203,10 +203,10 @@ def _update_of(data: GoStruct | None) -> UpdateConfig | None:
     return UpdateConfig(
         parallelism=data.number("Parallelism"),
         delay=seconds(data.number("Delay")),
-        failure_action=member(FailureAction, action, FailureAction.PAUSE),
+        failure_action=enum_member(FailureAction, action, FailureAction.PAUSE),
         monitor=seconds(monitor) if monitor else None,
         max_failure_ratio=float(data.number("MaxFailureRatio")),
-        order=member(UpdateOrder, order, UpdateOrder.STOP_FIRST),
+        order=enum_member(UpdateOrder, order, UpdateOrder.STOP_FIRST),
     )
 
 
@@ -220,7 +220,7 @@ def _show_update(config: UpdateConfig | None) -> dict[str, Any] | None:
             FailureAction=str(config.failure_action),
             Monitor=duration(config.monitor or 0.0),
         ),
-        "MaxFailureRatio": number(config.max_failure_ratio),
+        "MaxFailureRatio": json_number(config.max_failure_ratio),
         "Order": str(config.order),
     }
 
@@ -232,8 +232,8 @@ def _show_update_status(status: UpdateStatus | None) -> dict[str, Any] | None:
     return {
         "State": str(status.state),
         **omitempty(
-            StartedAt=time_text(status.started_at) if status.started_at else "",
-            CompletedAt=time_text(status.completed_at) if ended else "",
+            StartedAt=format_time(status.started_at) if status.started_at else "",
+            CompletedAt=format_time(status.completed_at) if ended else "",
             Message=status.message,
         ),
     }
@@ -244,7 +244,7 @@ def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
         return None
     return {
         "JobIteration": version(status.iteration),
-        "LastExecution": time_text(status.last_execution),
+        "LastExecution": format_time(status.last_execution),
     }
 
 
@@ -257,9 +257,9 @@ def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
         return None
     mode = data.text("Mode")
     if mode not in ("", "vip", "dnsrr"):
-        raise InvalidArgument(f"invalid resolution mode: {quoted(mode)}")
+        raise InvalidArgument(f"invalid resolution mode: {go_quote(mode)}")
     return EndpointSpec(
-        member(EndpointMode, mode, EndpointMode.VIP),
+        enum_member(EndpointMode, mode, EndpointMode.VIP),
         tuple(port_of(one) for one in data.each("Ports")),
     )
 
@@ -269,8 +269,8 @@ def port_of(data: GoStruct) -> PortConfig:
     return PortConfig(
         target_port=data.number("TargetPort"),
         published_port=data.number("PublishedPort"),
-        protocol=member(Protocol, data.text("Protocol"), Protocol.TCP),
-        publish_mode=member(PublishMode, data.text("PublishMode"), PublishMode.INGRESS),
+        protocol=enum_member(Protocol, data.text("Protocol"), Protocol.TCP),
+        publish_mode=enum_member(PublishMode, data.text("PublishMode"), PublishMode.INGRESS),
         name=data.text("Name"),
     )
 

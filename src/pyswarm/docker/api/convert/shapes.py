@@ -32,19 +32,19 @@ from pyswarm.docker.api.bodies import (
 class NamedType(JsonType):
     """A shape whose Go type has its own name: ``swarm.NodeRole`` is a string."""
 
-    go: str
+    go_name: str
     shape: JsonType
 
-    def take(self, value: Any, where: str) -> Any:
+    def convert(self, value: Any, where: str) -> Any:
         """Convert like the shape, with this type's name in errors."""
         try:
-            return self.shape.take(value, where)
+            return self.shape.convert(value, where)
         except WrongType:
-            self.refuse(value, where)
+            self.reject(value, where)
 
-    def named(self, value: Any) -> str:
+    def describe(self, value: Any) -> str:
         """Return the shape's name for the type of the value."""
-        return self.shape.named(value)
+        return self.shape.describe(value)
 
 
 FLOAT32 = NamedType("float32", FLOAT)
@@ -55,23 +55,23 @@ ANNOTATIONS: dict[str, JsonType] = {"Name": STRING, "Labels": STRING_MAP}
 DRIVER = Struct("swarm.Driver", Name=STRING, Options=STRING_MAP)
 
 
-def _word(go: str) -> JsonType:
+def _named_string(go_name: str) -> JsonType:
     """Return the shape of a string with a named Go type."""
-    return NamedType(go, STRING)
+    return NamedType(go_name, STRING)
 
 
 # -- containers
 
 MOUNT = Struct(
     "mount.Mount",
-    Type=_word("mount.Type"),
+    Type=_named_string("mount.Type"),
     Source=STRING,
     Target=STRING,
     ReadOnly=BOOL,
-    Consistency=_word("mount.Consistency"),
+    Consistency=_named_string("mount.Consistency"),
     BindOptions=Struct(
         "mount.BindOptions",
-        Propagation=_word("mount.Propagation"),
+        Propagation=_named_string("mount.Propagation"),
         NonRecursive=BOOL,
         CreateMountpoint=BOOL,
         ReadOnlyNonRecursive=BOOL,
@@ -107,8 +107,8 @@ PRIVILEGES = Struct(
     SELinuxContext=Struct(
         "swarm.SELinuxContext", Disable=BOOL, User=STRING, Role=STRING, Type=STRING, Level=STRING
     ),
-    Seccomp=Struct("swarm.SeccompOpts", Mode=_word("swarm.SeccompMode"), Profile=BYTES),
-    AppArmor=Struct("swarm.AppArmorOpts", Mode=_word("swarm.AppArmorMode")),
+    Seccomp=Struct("swarm.SeccompOpts", Mode=_named_string("swarm.SeccompMode"), Profile=BYTES),
+    AppArmor=Struct("swarm.AppArmorOpts", Mode=_named_string("swarm.AppArmorMode")),
     NoNewPrivileges=BOOL,
 )
 
@@ -153,7 +153,7 @@ CONTAINER_SPEC = Struct(
     DNSConfig=Struct("swarm.DNSConfig", Nameservers=STRINGS, Search=STRINGS, Options=STRINGS),
     Secrets=List(SECRET_REFERENCE, pointers=True),
     Configs=List(CONFIG_REFERENCE, pointers=True),
-    Isolation=_word("container.Isolation"),
+    Isolation=_named_string("container.Isolation"),
     Sysctls=STRING_MAP,
     CapabilityAdd=STRINGS,
     CapabilityDrop=STRINGS,
@@ -220,7 +220,7 @@ TASK_SPEC = Struct(
     Resources=RESOURCES,
     RestartPolicy=Struct(
         "swarm.RestartPolicy",
-        Condition=_word("swarm.RestartPolicyCondition"),
+        Condition=_named_string("swarm.RestartPolicyCondition"),
         Delay=DURATION,
         MaxAttempts=UINT64,
         Window=DURATION,
@@ -229,7 +229,7 @@ TASK_SPEC = Struct(
     Networks=List(NETWORK_ATTACHMENT),
     LogDriver=DRIVER,
     ForceUpdate=UINT64,
-    Runtime=_word("swarm.RuntimeType"),
+    Runtime=_named_string("swarm.RuntimeType"),
 )
 
 UPDATE_CONFIG = Struct(
@@ -244,15 +244,15 @@ UPDATE_CONFIG = Struct(
 
 ENDPOINT_SPEC = Struct(
     "swarm.EndpointSpec",
-    Mode=_word("swarm.ResolutionMode"),
+    Mode=_named_string("swarm.ResolutionMode"),
     Ports=List(
         Struct(
             "swarm.PortConfig",
             Name=STRING,
-            Protocol=_word("swarm.PortConfigProtocol"),
+            Protocol=_named_string("swarm.PortConfigProtocol"),
             TargetPort=UINT32,
             PublishedPort=UINT32,
-            PublishMode=_word("swarm.PortConfigPublishMode"),
+            PublishMode=_named_string("swarm.PortConfigPublishMode"),
         )
     ),
 )
@@ -281,8 +281,8 @@ SERVICE_SPEC = Struct(
 NODE_SPEC = Struct(
     "swarm.NodeSpec",
     ANNOTATIONS,
-    Role=_word("swarm.NodeRole"),
-    Availability=_word("swarm.NodeAvailability"),
+    Role=_named_string("swarm.NodeRole"),
+    Availability=_named_string("swarm.NodeAvailability"),
 )
 
 SECRET_SPEC = Struct("swarm.SecretSpec", ANNOTATIONS, Data=BYTES, Driver=DRIVER, Templating=DRIVER)

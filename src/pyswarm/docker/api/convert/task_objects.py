@@ -30,7 +30,7 @@ from pyswarm.model.defaults import RESTART
 from pyswarm.model.labels import no_labels
 from pyswarm.model.objects import Endpoint
 
-SPECS_KEPT = 8  # specs that are cached for one service: few tasks have older ones
+CACHED_SPECS_MAX = 8  # specs that are cached for one service: few tasks have older ones
 STATES = {str(state): state for state in TaskState}
 
 
@@ -87,7 +87,7 @@ class TaskConverter:
 
     def _spec(self, data: Json, service: Service | None) -> TaskSpec:
         raw = data.get("Spec") or {}
-        known = self._specs.setdefault(data.get("ServiceID", ""), deque(maxlen=SPECS_KEPT))
+        known = self._specs.setdefault(data.get("ServiceID", ""), deque(maxlen=CACHED_SPECS_MAX))
         for other, spec in known:
             if other == raw:
                 return spec

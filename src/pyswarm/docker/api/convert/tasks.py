@@ -16,19 +16,19 @@ from pyswarm.docker.api.convert.mounts import empty_driver
 from pyswarm.docker.api.convert.parts import (
     GoStruct,
     StructMapping,
+    common_fields,
     driver,
     duration,
     duration_or_none,
-    head,
+    go_quote,
     nonnull,
     omitempty,
-    quoted,
     seconds,
     seconds_or_none,
     version,
 )
 from pyswarm.docker.api.local import container_id
-from pyswarm.docker.api.rendering import fragment, time_text
+from pyswarm.docker.api.rendering import format_time, fragment
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     GenericResource,
@@ -58,15 +58,15 @@ PLUGIN = "plugin"
 PLUGIN_PAYLOAD = "types.docker.com/RuntimePlugin"
 """The type of a plugin's payload, which is its spec's JSON here."""
 
-_EMPTY = TaskSpec()
-NO_RESOURCES = _EMPTY.resources
-NO_PLACEMENT = _EMPTY.placement
+_EMPTY_SPEC = TaskSpec()
+NO_RESOURCES = _EMPTY_SPEC.resources
+NO_PLACEMENT = _EMPTY_SPEC.placement
 """The default objects themselves: identical objects compare quickly."""
 
 ATTACHMENT = StructMapping(
     NetworkAttachmentConfig, Target="target", Aliases="aliases", DriverOpts="driver_options"
 )
-MISMATCHED = "mismatched Runtime and *Spec fields"
+RUNTIME_MISMATCH = "mismatched Runtime and *Spec fields"
 
 
 def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
@@ -140,13 +140,13 @@ def _runtime_of(data: GoStruct, pids: int) -> dict[str, Any]:
     if runtime in ("", "container"):
         container = data.pointer("ContainerSpec")
         if container is None:
-            raise InvalidArgument(MISMATCHED)
+            raise InvalidArgument(RUNTIME_MISMATCH)
         return {"container": container_of(container, pids)}
     if runtime != PLUGIN:
         raise InvalidArgument("unsupported runtime")
     plugin = data.pointer("PluginSpec")
     if plugin is None:
-        raise InvalidArgument(MISMATCHED)
+        raise InvalidArgument(RUNTIME_MISMATCH)
     return {"generic": GenericSpec(PLUGIN, PLUGIN_PAYLOAD, fragment(_plugin_of(plugin)))}
 
 
@@ -264,7 +264,7 @@ def _restart_of(data: GoStruct | None) -> RestartPolicy | None:
     word = data.text("Condition") or "any"
     condition = next((one for one in RestartCondition if str(one) == word), None)
     if condition is None:
-        raise InvalidArgument(f"invalid RestartCondition: {quoted(word)}")
+        raise InvalidArgument(f"invalid RestartCondition: {go_quote(word)}")
     return RestartPolicy(
         condition=condition,
         delay=seconds_or_none(data.given("Delay")),
@@ -327,7 +327,7 @@ def show_log_driver(log: LogDriver | None) -> dict[str, Any] | None:
 # -- tasks
 
 
-def decodable(spec: TaskSpec) -> TaskSpec:
+def without_invalid_name_servers(spec: TaskSpec) -> TaskSpec:
     """Return a stored spec without the invalid name servers that earlier versions accepted. The
     docker CLI decodes addresses strictly, so one of them would make a whole list unreadable."""
     container = spec.container
@@ -341,9 +341,9 @@ def decodable(spec: TaskSpec) -> TaskSpec:
 def show_task(task: Task) -> dict[str, Any]:
     """Convert the first part of a task, up to its desired state."""
     return {
-        **head(task),
+        **common_fields(task),
         "Labels": {},
-        "Spec": show_task_spec(decodable(task.spec), runtime=False),
+        "Spec": show_task_spec(without_invalid_name_servers(task.spec), runtime=False),
         **omitempty(ServiceID=task.service_id, Slot=task.slot, NodeID=task.node_id),
         "Status": _show_status(task),
         "DesiredState": str(task.desired_state),
@@ -368,7 +368,7 @@ def _show_status(task: Task) -> dict[str, Any]:
         "ExitCode": task.exit_code,
     }
     return {
-        "Timestamp": time_text(task.status_at),
+        "Timestamp": format_time(task.status_at),
         "State": str(task.state),
         **omitempty(Message=split(task.message)[0], Err=task.err or retry_note(task)),
         **nonnull(ContainerStatus=container if _had_container(task) else None),

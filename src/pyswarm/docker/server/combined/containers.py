@@ -29,7 +29,7 @@ from pyswarm.runtime.node import RunningNode
 
 Json = dict[str, Any]
 
-OWN_FILTERS = ("network", "publish", "expose", "is-task")
+LOCAL_FILTERS = ("network", "publish", "expose", "is-task")
 """The filters that the engine cannot apply, because it lacks the data."""
 
 FROM_SPEC = ("PortBindings", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts", "Isolation")
@@ -90,7 +90,7 @@ class ContainerViews:
 
     async def _task_row(self, row: Json, task_id: str) -> None:
         row["Mounts"] = _without_own_files(row.get("Mounts"), task_id)
-        if self._is_held(row):
+        if self._uses_holder(row):
             row["HostConfig"] = {**fields(row, "HostConfig"), "NetworkMode": "default"}
             if row["State"] in RUNNING:
                 exposed = await self._exposed(str(row.get("ImageID")))
@@ -101,7 +101,9 @@ class ContainerViews:
             image = None
             with suppress(NoSuchObject):
                 image = await self._client.ask("GET", f"/images/{image_id}/json")
-            _remember(self._image_ports, image_id, list(fields(image, "Config", "ExposedPorts")))
+            _add_to_cache(
+                self._image_ports, image_id, list(fields(image, "Config", "ExposedPorts"))
+            )
         return self._image_ports.get(image_id, ())
 
     # -- one container
@@ -135,7 +137,7 @@ class ContainerViews:
         if mounts := _without_own_files(host.pop("Mounts", None), task_id):
             host["Mounts"] = mounts
         host["Binds"] = _without_own_files(host.get("Binds"), task_id) or None
-        if not self._is_held(found):
+        if not self._uses_holder(found):
             return
         details = self._details(task_id, found["Id"])
         host |= {name: fields(details, "HostConfig").get(name) for name in FROM_SPEC}
@@ -147,7 +149,7 @@ class ContainerViews:
             config["ExposedPorts"] = {name: {} for name in ports}
         found["NetworkSettings"]["Ports"] = ports if is_running else {}
 
-    def _is_held(self, found: Json) -> bool:
+    def _uses_holder(self, found: Json) -> bool:
         """Return whether a task or a container with a record is in a namespace that the node made.
         Podman's lists lack the network mode."""
         if (record := self._standalone.records.all.get(found["Id"])) is not None:
@@ -173,7 +175,7 @@ class ContainerViews:
         """Return the container's endpoints on the engine's networks and on the swarm's."""
         id, node, lookup = found["Id"], self._node(), self._standalone.wiring.swarm_network
         record = self._standalone.records.all.get(id)
-        hidden = ("none", GATEWAY) if self._is_held(found) else ()
+        hidden = ("none", GATEWAY) if self._uses_holder(found) else ()
         networks = {
             name: dict(one)
             for name, one in fields(holder or found, "NetworkSettings", "Networks").items()
@@ -189,7 +191,11 @@ class ContainerViews:
             if (network := lookup(name)) is not None and network.is_node_local:
                 endpoint["NetworkID"] = network.id
         tasks = list(node.attachments.of(id)) if node is not None and is_running else []
-        if node is not None and self._is_held(found) and (task := node.machine.agent.task(task_id)):
+        if (
+            node is not None
+            and self._uses_holder(found)
+            and (task := node.machine.agent.task(task_id))
+        ):
             tasks.append(task)
         for task in tasks:
             for one in task.networks:
@@ -249,7 +255,7 @@ class ContainerViews:
                 if not token:
                     found = await self._client.ask("GET", f"/containers/{id}/json")
                     token = fields(found, "Config", "Labels").get(HOLDER_LABEL, "")
-                _remember(self._owners, id, await self.owner(token) if token else id)
+                _add_to_cache(self._owners, id, await self.owner(token) if token else id)
         return self._owners.get(id, id)
 
 
@@ -259,7 +265,7 @@ def without_holder_image(images: Sequence[Json]) -> list[Json]:
 
 
 def row_filter(filters: Filters) -> Callable[[Json], bool]:
-    """Return the test for :data:`OWN_FILTERS`. Raises ``Refused`` for an invalid value."""
+    """Return the test for :data:`LOCAL_FILTERS`. Raises ``Refused`` for an invalid value."""
     networks = filters.get("network", ())
     is_task = [strict_bool(word) for word in filters.get("is-task", ())]
     if None in is_task:
@@ -326,7 +332,7 @@ def _port_rows(ports: Json) -> list[Json]:
     return rows
 
 
-def _remember(cache: dict[str, Any], key: Any, value: Any) -> None:
+def _add_to_cache(cache: dict[str, Any], key: Any, value: Any) -> None:
     if len(cache) >= CACHED_MAX:
         del cache[next(iter(cache))]
     cache[key] = value

@@ -15,12 +15,12 @@ import attrs
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, is_true
 from pyswarm.docker.api.messages import DONE, HttpRequest, Response
-from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.rendering import json_response
 from pyswarm.docker.api.usage import SUMMARIES_SINCE, with_summaries
 from pyswarm.docker.api.versions import MAX_VERSION
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.docker.server.combined.containers import (
-    OWN_FILTERS,
+    LOCAL_FILTERS,
     ContainerViews,
     row_filter,
     without_holder_image,
@@ -111,7 +111,7 @@ class CombinedRoutes:
             case "POST", "containers", "create":
                 return await self._create_container(call)
             case "GET", "images", "json":
-                return answer(without_holder_image(items(await call.from_engine())))
+                return json_response(without_holder_image(items(await call.from_engine())))
             case "GET", "system", "df":
                 return await self._disk_usage(call)
             case "GET", "networks":
@@ -133,7 +133,7 @@ class CombinedRoutes:
     async def _list_containers(self, call: Exchange) -> Response:
         query, filters = call.query, call.filters
         matches = row_filter(filters)
-        others = {n: dict.fromkeys(v, True) for n, v in filters.items() if n not in OWN_FILTERS}
+        others = {n: dict.fromkeys(v, True) for n, v in filters.items() if n not in LOCAL_FILTERS}
         query["filters"] = [json.dumps(others)]
         # The engine would count holders, and rows that the filters here reject, against a limit.
         limit = int(text) if (text := query.get("limit", [""])[0]).isdecimal() else 0
@@ -141,7 +141,7 @@ class CombinedRoutes:
             query |= {"limit": ["-1"], "all": ["1"]}
         target = f"{call.target.partition('?')[0]}?{urlencode(query, doseq=True)}"
         rows = await self.views.rows(items(await attrs.evolve(call, target=target).from_engine()))
-        return answer([row for row in rows if matches(row)][: limit or None])
+        return json_response([row for row in rows if matches(row)][: limit or None])
 
     async def _inspect_container(self, call: Exchange) -> Response:
         found = await call.from_engine()
@@ -151,14 +151,14 @@ class CombinedRoutes:
             if not is_by_id or not (owner := await self.views.owner(token)):
                 raise Refused(404, f"No such container: {unquote(call.parts[1])}")
             found = await call.about(owner).from_engine()
-        return answer(await self.views.details(found))
+        return json_response(await self.views.details(found))
 
     async def _create_container(self, call: Exchange) -> Response:
         async def create(config: dict[str, Any]) -> dict[str, Any]:
             return dict(await attrs.evolve(call, body=json.dumps(config).encode()).from_engine())
 
         made = await self.standalone.create(call.json(), create)
-        return await call.to_engine() if made is None else answer(made, 201)
+        return await call.to_engine() if made is None else json_response(made, 201)
 
     async def _disk_usage(self, call: Exchange) -> Response:
         """Ask for the lists of older versions, so that totals can leave out the holders."""
@@ -169,7 +169,7 @@ class CombinedRoutes:
             call = attrs.evolve(call, target=f"/v1.{SUMMARIES_SINCE[1] - 1}/{rest}")
         usage = await self.views.disk_usage(await call.from_engine())
         is_verbose = is_true(call.query.get("verbose", [""])[0])
-        return answer(with_summaries(usage, is_verbose) if has_totals else usage)
+        return json_response(with_summaries(usage, is_verbose) if has_totals else usage)
 
     # -- networks
 
@@ -185,7 +185,7 @@ class CombinedRoutes:
         theirs = [n for n in theirs if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)]
         # Every node of Docker's has the gateway, but the engine gets it only when it is needed.
         gateway = [one for one in listed if one["Name"] == GATEWAY and GATEWAY not in names]
-        return answer([*swarm, *theirs, *gateway])
+        return json_response([*swarm, *theirs, *gateway])
 
     def _as_swarm_network(self, found: dict[str, Any]) -> dict[str, Any]:
         """Show the engine's network for a node-local network of the swarm as that network."""
@@ -228,7 +228,7 @@ class CombinedRoutes:
                     owner = await self.views.owner(endpoint["Name"].removeprefix(HOLDER_NAME))
                     named = await self._client.ask("GET", f"/containers/{owner or id}/json")
                     endpoints[named["Id"]] = {**endpoint, "Name": named["Name"].lstrip("/")}
-        return answer({**self._as_swarm_network(found), "Containers": endpoints})
+        return json_response({**self._as_swarm_network(found), "Containers": endpoints})
 
     async def _create_network(self, call: Exchange) -> Response:
         wanted = call.json()
@@ -264,7 +264,7 @@ class CombinedRoutes:
         if own.status != 200:
             return own
         names += items(json.loads(own.body)["NetworksDeleted"])
-        return answer({"NetworksDeleted": names or None})
+        return json_response({"NetworksDeleted": names or None})
 
     async def _connect(self, call: Exchange, reference: str) -> Response:
         is_connect = call.parts[-1] == "connect"

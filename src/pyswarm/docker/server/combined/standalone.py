@@ -61,7 +61,8 @@ class StandaloneContainers:
         self.records: Records = records
         self.wiring: Wiring = Wiring(client, node)
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
-        self._settled: dict[str, object] = {}  # each container's state at its last reconciliation
+        # Each container's state at its last reconciliation.
+        self._reconciled_states: dict[str, object] = {}
         self._errors: dict[str, str] = {}
         self._changed = trio.Event()
 
@@ -82,10 +83,10 @@ class StandaloneContainers:
         for reference, settings in given.items():
             is_default = reference == "default"
             name, is_overlay = await self.wiring.resolve("bridge" if is_default else reference)
-            record.endpoints[name] = _checked(settings) or record.endpoints.get(name, {})
+            record.endpoints[name] = _validate_endpoint(settings) or record.endpoints.get(name, {})
             if is_overlay:
                 has_overlay = True
-                warnings += _ignored(name, fields(settings))
+                warnings += _ignored_setting_warnings(name, fields(settings))
         if not has_overlay:
             return None
         record.config = {name: config[name] for name in MOVED_CONFIG if config.get(name)}
@@ -122,9 +123,9 @@ class StandaloneContainers:
         if found is None or (record := self.records.all.get(found["Id"])) is None:
             yield
             return
-        async with self._changing(record.id):
+        async with self._lock_for_change(record.id):
             try:
-                await self._up(record, found)
+                await self._set_up_networks(record, found)
             except SwarmError:
                 is_new = fields(found, "State").get("Status") not in RUNNING
                 if is_new and fields(found, "HostConfig").get("AutoRemove"):
@@ -140,7 +141,7 @@ class StandaloneContainers:
         if found is None:
             return False
         name, is_overlay = await self.wiring.resolve(reference)
-        async with self._changing(found["Id"]):
+        async with self._lock_for_change(found["Id"]):
             record = self.records.all.get(found["Id"]) or Record(found["Id"])
             if not is_overlay and not record.holder:
                 return False
@@ -152,8 +153,8 @@ class StandaloneContainers:
             if name in record.endpoints and fields(found, "State").get("Running"):
                 own = str(found["Name"]).lstrip("/")
                 raise Refused(409, f"{own} is already attached to network {name}")
-            settings = _checked(request.get("EndpointConfig"))
-            for warning in _ignored(name, settings) if is_overlay else ():
+            settings = _validate_endpoint(request.get("EndpointConfig"))
+            for warning in _ignored_setting_warnings(name, settings) if is_overlay else ():
                 logger.warning("container %s: %s", found["Name"], warning)
             await self._change(record, {**record.endpoints, name: settings})
         return True
@@ -164,7 +165,7 @@ class StandaloneContainers:
         if found is None:
             return False
         name, is_overlay = await self.wiring.resolve(reference)
-        async with self._changing(found["Id"]):
+        async with self._lock_for_change(found["Id"]):
             record = self.records.all.get(found["Id"]) or Record(found["Id"])
             kept = {n: one for n, one in record.endpoints.items() if n not in (name, reference)}
             if kept != record.endpoints:
@@ -188,13 +189,13 @@ class StandaloneContainers:
             raise
 
     @asynccontextmanager
-    async def _changing(self, container_id: str) -> AsyncIterator[None]:
+    async def _lock_for_change(self, container_id: str) -> AsyncIterator[None]:
         """Hold the container's lock, and have the background task check it afterwards."""
         async with self._locks.setdefault(container_id, trio.Lock()):
             try:
                 yield
             finally:
-                self._notice(container_id)
+                self._mark_changed(container_id)
 
     async def _inspect(self, reference: str) -> Mapping[str, Any] | None:
         with suppress(NoSuchObject):
@@ -214,14 +215,16 @@ class StandaloneContainers:
                     nursery.start_soon(self._listen)
                 self._changed = trio.Event()
                 with suppress(SwarmError):  # the executor reports an engine that does not answer
-                    await self._settle(lambda container_id, state: True)
+                    await self._reconcile_changed(lambda container_id, state: True)
                 with trio.move_on_after(CHECK_S):
                     await self._changed.wait()
 
     async def release_ended(self, *, but: str = "") -> None:
         """Release the networks of the containers that have just ended."""
         with trio.move_on_after(RELEASE_S), suppress(SwarmError):
-            await self._settle(lambda id, state: id != but and state not in (*RUNNING, "created"))
+            await self._reconcile_changed(
+                lambda id, state: id != but and state not in (*RUNNING, "created")
+            )
 
     async def _listen(self) -> None:
         while True:
@@ -230,16 +233,16 @@ class StandaloneContainers:
                 async with aclosing(events):
                     async for event in events:
                         actor = fields(event, "Actor")
-                        self._notice(str(actor.get("ID")))
-                        self._notice(str(fields(actor, "Attributes").get("container")))
+                        self._mark_changed(str(actor.get("ID")))
+                        self._mark_changed(str(fields(actor, "Attributes").get("container")))
             await trio.sleep(CHECK_S)
 
-    def _notice(self, container_id: str) -> None:
+    def _mark_changed(self, container_id: str) -> None:
         if container_id in self.records.all:
-            self._settled.pop(container_id, None)
+            self._reconciled_states.pop(container_id, None)
             self._changed.set()
 
-    async def _settle(self, is_chosen: Callable[[str, str], bool]) -> None:
+    async def _reconcile_changed(self, is_chosen: Callable[[str, str], bool]) -> None:
         """Reconcile the chosen containers whose state or attachments have changed."""
         node = self._node()
         ids = [
@@ -256,9 +259,9 @@ class StandaloneContainers:
             for container_id in ids:
                 row = rows.get(container_id, {})
                 if is_chosen(container_id, str(row.get("State"))):
-                    nursery.start_soon(self._settle_one, container_id, row)
+                    nursery.start_soon(self._reconcile_if_changed, container_id, row)
 
-    async def _settle_one(self, container_id: str, row: Mapping[str, Any]) -> None:
+    async def _reconcile_if_changed(self, container_id: str, row: Mapping[str, Any]) -> None:
         def state() -> object:
             node = self._node()
             tasks = [task.id for task in node.attachments.of(container_id)] if node else None
@@ -266,17 +269,18 @@ class StandaloneContainers:
             code = row.get("State") == "exited" and str(row.get("Status")).partition(")")[0]
             return row.get("State"), code, node, tasks
 
-        if self._settled.get(container_id) == state():
+        if self._reconciled_states.get(container_id) == state():
             return
         async with self._locks.setdefault(container_id, trio.Lock()):
-            if self._settled.get(container_id) == state():
+            if self._reconciled_states.get(container_id) == state():
                 return
-            self._settled[container_id] = None  # an event that arrives meanwhile removes this
+            # An event that arrives meanwhile removes this.
+            self._reconciled_states[container_id] = None
             is_done = await self._reconcile_logged(container_id)
             if container_id not in self.records.all:
-                self._settled.pop(container_id, None)
-            elif is_done and container_id in self._settled:
-                self._settled[container_id] = state()
+                self._reconciled_states.pop(container_id, None)
+            elif is_done and container_id in self._reconciled_states:
+                self._reconciled_states[container_id] = state()
 
     async def _reconcile_logged(self, container_id: str) -> bool:
         """Reconcile a container, and log an error once. Return whether it succeeded."""
@@ -291,9 +295,9 @@ class StandaloneContainers:
         self._errors.pop(container_id, None)
         return True
 
-    async def _up(self, record: Record, found: Mapping[str, Any]) -> None:
+    async def _set_up_networks(self, record: Record, found: Mapping[str, Any]) -> None:
         before = record.network_ids
-        await self.wiring.up(record, found)
+        await self.wiring.set_up(record, found)
         if record.network_ids != before:
             await self.records.save()
 
@@ -305,18 +309,18 @@ class StandaloneContainers:
             return  # a client may have attached to it, and be about to start it
         if found is not None and status in RUNNING:
             if self._node() is not None:
-                await self._up(record, found)
-        elif found is not None and _missed_its_holder(record, found):
-            await self._up(record, found)
+                await self._set_up_networks(record, found)
+        elif found is not None and _restart_failed_without_holder(record, found):
+            await self._set_up_networks(record, found)
             await self._client.ask("POST", f"/containers/{container_id}/start")
         else:
-            await self.wiring.down(record, is_removed=found is None)
+            await self.wiring.tear_down(record, is_removed=found is None)
         is_over = found is None or not (record.holder or record.endpoints)
         if is_over and self.records.all.pop(container_id, None) is not None:
             await self.records.save()
 
 
-def _missed_its_holder(record: Record, found: Mapping[str, Any]) -> bool:
+def _restart_failed_without_holder(record: Record, found: Mapping[str, Any]) -> bool:
     """Return whether a restarted engine has failed to apply the container's restart policy, because
     the holder was not running."""
     error = str(fields(found, "State").get("Error") or "").replace("-running", " running")
@@ -325,7 +329,7 @@ def _missed_its_holder(record: Record, found: Mapping[str, Any]) -> bool:
     return bool(record.holder) and is_about_holder and policy not in (None, "", "no")
 
 
-def _checked(settings: Any) -> dict[str, Any]:
+def _validate_endpoint(settings: Any) -> dict[str, Any]:
     """Return a client's ``EndpointSettings``, which the engine may never see and check."""
     found = dict(fields(settings))
     aliases, ipam = found.get("Aliases") or [], found.get("IPAMConfig") or {}
@@ -337,7 +341,7 @@ def _checked(settings: Any) -> dict[str, Any]:
     return found
 
 
-def _ignored(network: str, settings: Mapping[str, Any]) -> list[str]:
+def _ignored_setting_warnings(network: str, settings: Mapping[str, Any]) -> list[str]:
     """Return warnings about the settings of an endpoint that overlay networks do not support."""
     names = [name for name in ("Links", "MacAddress", "DriverOpts") if settings.get(name)]
     names += ["LinkLocalIPs"] * bool(fields(settings, "IPAMConfig").get("LinkLocalIPs"))

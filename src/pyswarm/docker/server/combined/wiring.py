@@ -35,11 +35,11 @@ GATEWAY = "docker_gwbridge"
 """The engine's network through which holders reach the outside, as in Docker's swarm mode."""
 
 ATTACH_S = 20.0  # how long a container waits for its addresses, as in Docker
-LOOK_S = 0.5  # the interval between checks that the node has its own address on a network too
+POLL_S = 0.5  # the interval between checks that the node has its own address on a network too
 SHORT_ID = 12
 ID_PREFIX_MIN = 4  # a shorter reference is taken for a name: "db" is also a prefix of some ids
 
-HOSTS_MARK = "\t# overlay"  # ends the lines that the node adds to a container's /etc/hosts
+HOSTS_LINE_SUFFIX = "\t# overlay"  # ends the lines that the node adds to a container's /etc/hosts
 
 NO_ADDRESSES = (
     "attaching to network failed, make sure your network options are correct and check manager "
@@ -65,7 +65,9 @@ class Wiring:
         known = list(manager.store.networks() if manager else node.machine.agent.networks)
         known = [one for one in known if PREDEFINED_LABEL not in one.spec.labels]
         named = [one for one in known if one.spec.name == reference]
-        return next(iter(named or [one for one in known if _is_meant(one, reference)]), None)
+        return next(
+            iter(named or [one for one in known if _matches_reference(one, reference)]), None
+        )
 
     async def resolve(self, reference: str) -> tuple[str, bool]:
         """Return a network's name, and whether it is an overlay network. A worker knows only the
@@ -86,7 +88,7 @@ class Wiring:
 
     # -- up
 
-    async def up(self, record: Record, found: Mapping[str, Any]) -> None:
+    async def set_up(self, record: Record, found: Mapping[str, Any]) -> None:
         """Give networks to the container that the engine describes as ``found``. One without a
         holder gets its interfaces only once it runs."""
         overlays: dict[str, Mapping[str, Any]] = {}
@@ -101,7 +103,7 @@ class Wiring:
             endpoints = {name: _with_names(name, one, found) for name, one in others.items()}
             if not others and not all(one.spec.internal for one in networks):
                 endpoints[GATEWAY] = {}
-            owner = await self._hold(record, found, endpoints)
+            owner = await self._run_holder(record, found, endpoints)
         if (node := self._node()) is None or not fields(owner, "State").get("Pid"):
             return
         ids = {name: one["NetworkID"] for name, one in _endpoints(owner).items() if name in others}
@@ -130,7 +132,7 @@ class Wiring:
         configs = [_config(name, settings, names) for name, settings in overlays.items()]
         spec = TaskSpec(attachment=AttachmentSpec(container_id), networks=tuple(configs))
         is_requested = self._requested.get(container_id, TaskSpec(attachment=spec.attachment))
-        if is_requested != spec or _attached(node, container_id, overlays) is None:
+        if is_requested != spec or _attached_networks(node, container_id, overlays) is None:
             self._requested[container_id] = TaskSpec()  # the outcome is unknown until it answers
             try:
                 await node.request(SetAttachments(node.machine.node_id, spec))
@@ -138,13 +140,13 @@ class Wiring:
                 raise _refusal(error, overlays) from None
             self._requested[container_id] = spec
         with trio.move_on_after(ATTACH_S):
-            while (networks := _attached(node, container_id, overlays)) is None:
-                with trio.move_on_after(LOOK_S):
+            while (networks := _attached_networks(node, container_id, overlays)) is None:
+                with trio.move_on_after(POLL_S):
                     await node.attachments.wait_changed()
             return networks
         raise Refused(500, NO_ADDRESSES)
 
-    async def _hold(
+    async def _run_holder(
         self, record: Record, found: Mapping[str, Any], endpoints: local_networks.Endpoints
     ) -> Mapping[str, Any]:
         """Run the holder on exactly these networks of the engine, and return its description."""
@@ -200,7 +202,7 @@ class Wiring:
 
     # -- down
 
-    async def down(self, record: Record, *, is_removed: bool) -> None:
+    async def tear_down(self, record: Record, *, is_removed: bool) -> None:
         """Release the ports and addresses of a container that does not run."""
         if (node := self._node()) is not None:
             await node.attachments.disconnect(record.id)
@@ -217,12 +219,12 @@ def _endpoints(found: Mapping[str, Any] | None) -> Mapping[str, Any]:
     return fields(found, "NetworkSettings", "Networks")
 
 
-def _is_meant(network: Network, reference: str) -> bool:
+def _matches_reference(network: Network, reference: str) -> bool:
     is_prefix = len(reference) >= ID_PREFIX_MIN and network.id.startswith(reference)
     return is_prefix or network.spec.name == reference
 
 
-def _attached(
+def _attached_networks(
     node: RunningNode, container_id: str, references: Iterable[str]
 ) -> Sequence[Network] | None:
     """Return the networks that a container is attached to; None unless they are exactly these."""
@@ -275,10 +277,10 @@ def _write_hosts(
     lines = [
         line
         for line in text.splitlines()
-        if not line.endswith(HOSTS_MARK) and line.split()[:1] != [hidden]
+        if not line.endswith(HOSTS_LINE_SUFFIX) and line.split()[:1] != [hidden]
     ]
     name = config.get("Hostname")
-    lines += [f"{address}\t{name}{HOSTS_MARK}" for address in addresses]
+    lines += [f"{address}\t{name}{HOSTS_LINE_SUFFIX}" for address in addresses]
     if text and (new := "\n".join(lines) + "\n") != text:
         # The file is written in place, because the container has it mounted.
         with (

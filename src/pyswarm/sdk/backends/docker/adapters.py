@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
-from pyswarm.docker.api.client import refusal
+from pyswarm.docker.api.client import error_from_response
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.docker.client.logs import read_lines
 from pyswarm.docker.registry.resolver import WARNING, ResolvedImage
@@ -38,7 +38,7 @@ class TaskLogs:
                     if query.takes(line):
                         await put((line,))
         except EngineRefusal as problem:
-            raise refusal(problem.status, problem.message) from None
+            raise error_from_response(problem.status, problem.message) from None
 
 
 SINCE = (1, 30)  # the first API version with this request. Older engines pin images themselves.

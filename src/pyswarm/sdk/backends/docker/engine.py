@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from pyswarm.docker.api.client import Call, Look, has_kind, refusal
+from pyswarm.docker.api.client import Call, SwarmPart, error_from_response, has_kind
 from pyswarm.docker.api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO_LEADER
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
@@ -74,13 +74,13 @@ class SwarmEngine:
         found: Mapping[str, Any] = info.get("Swarm") or {}
         return found
 
-    async def look(self, looks: Sequence[Look]) -> dict[Look, list[Any]]:
+    async def look(self, looks: Sequence[SwarmPart]) -> dict[SwarmPart, list[Any]]:
         """Return the answers to ``looks``. Tasks are read first, so that the objects they refer to
         are known."""
-        answers: dict[Look, list[Any]] = {}
+        answers: dict[SwarmPart, list[Any]] = {}
         problems: list[SwarmError] = []
 
-        async def answer(look: Look) -> None:
+        async def answer(look: SwarmPart) -> None:
             try:
                 answers[look] = await self._answer(look)
             except SwarmError as problem:
@@ -98,7 +98,7 @@ class SwarmEngine:
                 raise problems[0]
         return answers
 
-    async def _answer(self, look: Look) -> list[Any]:
+    async def _answer(self, look: SwarmPart) -> list[Any]:
         if not has_kind(self.client.api, look.kind):
             return []
         if look.by == "id" and look.kind != "network":
@@ -149,7 +149,7 @@ class SwarmEngine:
                         scope.deadline = trio.current_time() + BODY_S
                         text = await reply.read(ANSWER_BYTES_MAX)
                 except EngineRefusal as problem:
-                    raise refusal(problem.status, problem.message) from None
+                    raise error_from_response(problem.status, problem.message) from None
                 with not_collecting():
                     return json.loads(text) if text.strip() else None
             error = await self._timeout_error()

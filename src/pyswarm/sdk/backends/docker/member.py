@@ -15,18 +15,18 @@ import attrs
 import trio
 
 from pyswarm.docker.api.client import (
+    DIGEST_LABEL,
     EVERYTHING,
-    MARK,
     Call,
-    Look,
     Mirror,
-    NeedsAll,
-    Watched,
+    NeedsWholeSwarm,
+    RecordingReader,
+    SwarmPart,
+    adapt_to_version,
     call_for,
-    comparison,
-    in_version,
-    is_marked,
-    uncovered,
+    comparison_call,
+    has_matching_digest,
+    parts_to_fetch,
 )
 from pyswarm.docker.api.client.refusals import LEADERLESS
 from pyswarm.docker.api.convert.payloads import payload_of, unsealed
@@ -218,7 +218,7 @@ class DockerMember(StoreBackend):
     async def wait_changed(self) -> None:
         await self.watcher.wait_changed()
 
-    async def fetch(self, looks: Iterable[Look]) -> None:
+    async def fetch(self, looks: Iterable[SwarmPart]) -> None:
         """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
         asked = self.mirror.ask()
         try:
@@ -253,17 +253,17 @@ class DockerMember(StoreBackend):
     async def _answer(self, question: Callable[[Store], T]) -> T:
         """Evaluate ``question`` on current data: every part of the swarm that it reads is fetched
         after this call begins."""
-        known: dict[Look, None] = {}
+        known: dict[SwarmPart, None] = {}
         while len(known) < len(EVERYTHING):
-            watched = Watched(self.store)
+            watched = RecordingReader(self.store)
             error: SwarmError | None = None
             try:
                 found = question(cast("Store", watched))
-            except NeedsAll:
+            except NeedsWholeSwarm:
                 break
             except SwarmError as problem:
                 error = problem
-            missing = uncovered(watched.looks, known)
+            missing = parts_to_fetch(watched.looks, known)
             if not missing:
                 if error is not None:
                     raise error
@@ -352,14 +352,14 @@ class DockerMember(StoreBackend):
                 if text not in known and not Constraint.parse(text).is_swarms:
                     raise Unimplemented(f"a Docker swarm does not know constraints like {text!r}")
         call = call_for(body, self.mirror)
-        return in_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
+        return adapt_to_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
 
     async def _change(self, body: Any) -> Any:
         call = self._call(body)
         document = await self._send(call) or {}
         note_write()
         id = call.id or document.get("ID") or document.get("Id", "")
-        look = Look(call.kind) if call.kind == "swarm" else Look(call.kind, "id", id)
+        look = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
         await self.fetch((look,))
         if call.kind == "network" and not call.id:
             with trio.move_on_after(SUBNET_S):
@@ -397,7 +397,7 @@ class DockerMember(StoreBackend):
 
     async def _was_applied(self, call: Call) -> bool:
         """Return whether the object has the spec that the change asked for."""
-        await self.fetch((Look(call.kind, "id", call.id),))
+        await self.fetch((SwarmPart(call.kind, "id", call.id),))
         document = self.mirror.said(call.kind, call.id)
         return document is not None and document.get("Spec") == call.body
 
@@ -427,31 +427,31 @@ class DockerMember(StoreBackend):
             return await super().has_payload(thing, payload)
         document = self.mirror.said("secret", thing.id)
         token = await self.read(lambda store: store.swarm.root_ca.manager_token)
-        return document is not None and is_marked(document, token, payload)
+        return document is not None and has_matching_digest(document, token, payload)
 
     def is_known(self, secret: Secret) -> bool:
         """Return whether the secret has a label with the digest of its payload."""
         document = self.mirror.said("secret", secret.id) or {}
-        return MARK in ((document.get("Spec") or {}).get("Labels") or {})
+        return DIGEST_LABEL in ((document.get("Spec") or {}).get("Labels") or {})
 
     async def compare(self, secret: Secret, payload: bytes) -> bool:
         """Ask the engine whether the secret has this payload; see
         :mod:`pyswarm.docker.api.client.secret_digests`."""
         self._check_may_write()
         for tries_left in reversed(range(CHANGE_TRIES)):
-            await self.fetch((Look("secret", "id", secret.id), Look("swarm")))
+            await self.fetch((SwarmPart("secret", "id", secret.id), SwarmPart("swarm")))
             present = self.store.secret(secret.id)
             if present is None:
                 return False
             try:
-                await self._send(comparison(present, payload, self.mirror))
+                await self._send(comparison_call(present, payload, self.mirror))
             except InvalidArgument:
                 return False
             except OutOfSequence:
                 if not tries_left:
                     raise
             else:
-                await self.fetch((Look("secret", "id", secret.id),))
+                await self.fetch((SwarmPart("secret", "id", secret.id),))
                 return True
         return False
 

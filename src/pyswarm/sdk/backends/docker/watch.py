@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from pyswarm.docker.api.client import EVERYTHING, Look, Mirror
+from pyswarm.docker.api.client import EVERYTHING, Mirror, SwarmPart
 from pyswarm.docker.client.engine import EngineClient
 from pyswarm.env import Clock, system_entropy
 from pyswarm.errors import SwarmError, Unavailable
@@ -37,7 +37,7 @@ class ChangeWatcher:
         client: EngineClient,
         clock: Clock,
         mirror: Mirror,
-        fetch: Callable[[Iterable[Look]], Awaitable[None]],
+        fetch: Callable[[Iterable[SwarmPart]], Awaitable[None]],
     ) -> None:
         self._client = client
         self._clock = clock
@@ -49,7 +49,7 @@ class ChangeWatcher:
         self._events: dict[trio.Event, None] = {}
         self._watchers = 0
         self._refresh_requested = trio.Event()
-        self._dirty: dict[Look, None] = {}
+        self._dirty: dict[SwarmPart, None] = {}
         self._problem: SwarmError | None = None
         self._answered_at = clock.monotonic()
         self._next_full_read_at = self._answered_at + POLL_S
@@ -139,8 +139,8 @@ class ChangeWatcher:
         kind, id = event.get("Type"), (event.get("Actor") or {}).get("ID", "")
         if kind not in KINDS or event.get("scope") == "local":
             return
-        self._dirty[Look(kind) if kind == "network" else Look(kind, "id", id)] = None
+        self._dirty[SwarmPart(kind) if kind == "network" else SwarmPart(kind, "id", id)] = None
         if kind in ("service", "node"):
-            self._dirty[Look("task", kind, id)] = None
+            self._dirty[SwarmPart("task", kind, id)] = None
         self._refresh_requested.set()
         self._wake()

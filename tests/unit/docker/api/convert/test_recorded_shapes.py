@@ -21,7 +21,7 @@ from pyswarm.docker.api.convert import (
     show_service_status,
     show_service_with_defaults,
 )
-from pyswarm.docker.api.operations import Live
+from pyswarm.docker.api.operations import LiveState
 from pyswarm.docker.api.tasks import render_task as rendered_task
 from pyswarm.store import Store
 from unit.docker.api import golden_objects as made
@@ -76,7 +76,7 @@ def test_recorded_tasks_round_trip(name: str) -> None:
         networks = [made.attached(one["Network"]) for one in data.get("NetworksAttachments", ())]
         store = Store()
         store.add_restored("network", networks)
-        shown = json.loads(rendered_task(made.task(data), store, Live("")))
+        shown = json.loads(rendered_task(made.task(data), store, LiveState("")))
         assert text(shown) == text(in_microseconds(data))
 
 
