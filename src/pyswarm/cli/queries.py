@@ -17,7 +17,7 @@ from pyswarm.cli.completion import NODES, SERVICES
 from pyswarm.cli.options import QUIET_PROGRESS, TIMEOUT, counts
 from pyswarm.cli.output import JSON, print_json, print_line, print_report, write_files, yaml_of
 from pyswarm.cli.status import service_or_task
-from pyswarm.model import NodeState, Service, Task
+from pyswarm.model import Service, Task
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster
@@ -69,16 +69,17 @@ def _cause(
     from pyswarm.cli.progress import diagnose
     from pyswarm.orchestrator.conditions import service_note
     from pyswarm.orchestrator.diagnosis import is_trouble, latest, summarize
-    from pyswarm.orchestrator.event_messages import describe_error
+    from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 
     culprit, lines = latest(filter(is_trouble, tasks)), []
     if isinstance(subject, Service):
-        absent = {one.id for one in cluster.nodes.list() if one.state is not NodeState.READY}
-        found = summarize(subject, tasks, time.time(), absent)
+        found = summarize(
+            subject, tasks, time.time(), {x.id: x.value for x in cluster.nodes.list()}
+        )
         count = f"{found.completed} completed" if found.is_completed else f"{found.running} running"
         note = describe_error(service_note(subject))
         lines = [f"{subject.spec.name}: {count} of {found.wanted} wanted{note and '; '}{note}"]
-        culprit = culprit if found.problem else None
+        culprit = culprit if culprit and describe_problem(culprit) in found.problem else None
         if found.problem and culprit is None and found.problem != note:
             lines.insert(0, f"{subject.spec.name}: {found.problem}")
     if culprit is not None:

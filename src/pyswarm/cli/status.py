@@ -25,7 +25,7 @@ from pyswarm.cli.output import (
 )
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import NotFound, Unavailable
-from pyswarm.model import Node, NodeState, Service, Task
+from pyswarm.model import Node, Service, Task
 from pyswarm.model.specs import MODE_WORDS
 
 if TYPE_CHECKING:
@@ -61,10 +61,11 @@ def _service_rows(
     tasks: dict[str, list[Task]] = {}
     for task in by_id.values():
         tasks.setdefault(task.service_id, []).append(task)
-    absent = {one.id for one in nodes if one.state is not NodeState.READY}
+    nodes_by_id = {one.id: one for one in nodes}
     explained = 0
     for service in services:
-        found, reason = summarize(service, tasks.get(service.id, ()), time.time(), absent), ""
+        found = summarize(service, tasks.get(service.id, ()), time.time(), nodes_by_id)
+        reason = ""
         if found.pending_task and not stale and (explained := explained + 1) <= EXPLAINED_MAX:
             with suppress(NotFound):
                 why = cluster.explain(by_id[found.pending_task])

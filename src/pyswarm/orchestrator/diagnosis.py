@@ -1,13 +1,16 @@
 """Judges the health of services and nodes, so that the CLI, the dashboard and the metrics agree.
 
-A service whose tasks start, fail and start again has all of them running for a part of the time.
-Its failures therefore count for a while after the last one.
+Two rules depend on time. A service in a crash loop has all its tasks running between two crashes,
+so a failure counts for a while after it happened. A rolling update always lacks some tasks, so a
+missing task is tolerated during an update, but only until its start is overdue.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from math import inf
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 import attrs
@@ -18,14 +21,17 @@ from pyswarm.model import (
     NodeState,
     Replicated,
     ReplicatedJob,
+    RestartCondition,
     Role,
     Service,
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import ended_by_itself, exited_early
+from pyswarm.model.backoff import STEADY_S, ended_by_itself, exited_early
 from pyswarm.model.objects import UNHEALTHY
+from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, policy_in
+from pyswarm.model.states import TaskOrigin
 from pyswarm.orchestrator.conditions import (
     has_never_run,
     is_job,
@@ -33,7 +39,12 @@ from pyswarm.orchestrator.conditions import (
     is_unplaced,
     waits_for_person,
 )
-from pyswarm.orchestrator.event_messages import describe_error, describe_problem
+from pyswarm.orchestrator.event_messages import (
+    describe_error,
+    describe_problem,
+    describe_task,
+    label,
+)
 
 if TYPE_CHECKING:
     from pyswarm.scheduler.explain import Explanation, Rejected
@@ -48,6 +59,16 @@ QUIET_MIN_S = 30.0
 QUIET_MAX_S = 600.0
 """A failure counts for twice the lifetime of the failed task, within these limits in seconds. So a
 service in a crash loop never looks healthy in between."""
+
+START_S = 120.0
+START_MAX_S = 300.0
+"""A task is overdue if it does not run ``START_S`` seconds after its creation, which is enough to
+stop its predecessor and to pull an ordinary image. The start period and one interval of its health
+check are added, up to ``START_MAX_S`` in total: a long start period must not hide an outage."""
+
+NODES_NAMED_MAX = 3  # in the description of one problem
+
+NO_NODES: Mapping[str, Node] = MappingProxyType({})
 
 
 @attrs.frozen
@@ -86,50 +107,67 @@ class ServiceSummary:
     """If the problem is that a task has no node, its id. :func:`specific_reason` turns that task's
     explanation into a more useful description than ``problem``."""
     until: float
-    """The time at which a recent failure stops counting as a problem; 0.0 if none counts."""
+    """The time at which this summary expires even if no object changes, because a failure stops
+    counting or a task becomes overdue; 0.0 if it does not expire."""
 
 
 def summarize(
-    service: Service, tasks: Collection[Task], now: float, absent_nodes: Container[str] = ()
+    service: Service, tasks: Collection[Task], now: float, nodes: Mapping[str, Node] = NO_NODES
 ) -> ServiceSummary:
-    """Summarize a service from all its tasks. ``absent_nodes`` has the ids of the nodes that are
-    not ready, whose tasks do not count as running."""
+    """Summarize a service from all its tasks and the swarm's nodes by id. A task on a node that is
+    not ready does not count as running."""
     if service.job_status is not None:
         tasks = [one for one in tasks if one.job_iteration == service.job_status.iteration]
-    live = [one for one in tasks if one.desired_state <= TaskState.COMPLETE]
-    running = sum(_is_serving(one) and one.node_id not in absent_nodes for one in live)
+    reported = [x for x in tasks if x.desired_state <= TaskState.COMPLETE and _is_serving(x)]
+    serving = [one for one in reported if not _is_absent(nodes, one.node_id)]
     slots = _slots(service, tasks)
-    stranded = [] if slots or not is_pinned(service) else _stranded_nodes(tasks, absent_nodes)
+    has_no_node = is_pinned(service) and not slots and not has_never_run(service)
+    stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
     wanted = _wanted(service, len(slots or stranded))
-    completed = min(sum(one.state is TaskState.COMPLETE for one in slots), wanted)
+    unfinished = [one for one in slots if not _has_completed(service, one)]
+    completed = min(len(slots) - len(unfinished), wanted)
     is_completed = completed == wanted > 0
     if is_job(service):  # it may run fewer tasks at a time than it needs in total
-        is_short = any(one.state not in (TaskState.RUNNING, TaskState.COMPLETE) for one in slots)
+        is_idle = not unfinished and completed < wanted and not has_never_run(service)
+        is_short = is_idle or any(one.state is not TaskState.RUNNING for one in unfinished)
     else:
-        is_short = running + completed < wanted
-    found = None if is_completed else trouble_of(tasks, service.spec_version)
-    if found is not None and not is_short and now >= found.until:
-        found = None
-    last = latest(one for one in tasks if is_trouble(one)) if found is not None else None
-    stopped = _stopped_because(service) or ("all of its nodes are down" if stranded else "")
-    is_unseen = any(_is_serving(one) and one.node_id in absent_nodes for one in live)
-    if is_unseen and not stopped and found is None:
-        stopped = "it has tasks on a node that is not ready"
+        is_short = len(serving) + completed < wanted
+
+    relevant, found = tasks, None if is_completed else trouble_of(tasks, service.spec_version)
+    if found is not None and now >= found.until:
+        relevant = _without_recovered(service, tasks, nodes) if is_short else ()
+        has_cause = any(map(is_trouble, relevant))
+        found = trouble_of(relevant, service.spec_version) if has_cause else None
+    last = latest(filter(is_trouble, relevant)) if found is not None else None
+    until = found.until if found is not None and now < found.until else 0.0
+
+    obstacle = _stopped_because(service)
+    if has_no_node and not obstacle:
+        obstacle = "all of its nodes are down" if stranded else _no_node_because(service, nodes)
+    if not obstacle and found is None:
+        if len(serving) < len(reported):
+            obstacle = "it has tasks on a node that is not ready"
+        elif is_short and not (is_job(service) and service.after):
+            served = {_slot_of(service, one) for one in serving}
+            missing = [one for one in unfinished if _slot_of(service, one) not in served]
+            deadline, cause = _first_overdue(service, tasks, missing, nodes)
+            obstacle, until = (cause, 0.0) if now >= deadline else ("", deadline)
     return ServiceSummary(
-        running=running,
+        running=len(serving),
         wanted=wanted,
         completed=completed,
         is_completed=is_completed,
         is_scheduled=has_never_run(service),
-        problem=": ".join(filter(None, (describe_error(stopped), str(found or "")))),
-        error=found.error if found is not None else stopped,
-        pending_task=last.id if last is not None and is_unplaced(last) and not stopped else "",
-        until=found.until if found is not None and now < found.until else 0.0,
+        problem=": ".join(filter(None, (describe_error(obstacle), str(found or "")))),
+        error=found.error if found is not None else obstacle,
+        pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
+        until=until,
     )
 
 
 def service_state(service: Service, summary: ServiceSummary) -> str:
-    """Return a service's state in one word. An update excuses missing tasks while some run."""
+    """Return a service's state in one word. While some tasks run, an update excuses the missing
+    ones until they are overdue."""
     update = service.update_status
     if summary.problem:
         return "failing"
@@ -162,10 +200,31 @@ def _is_serving(task: Task) -> bool:
     return task.state is TaskState.RUNNING and task.message != UNHEALTHY
 
 
-def _stranded_nodes(tasks: Iterable[Task], absent_nodes: Container[str]) -> list[str]:
+def _is_absent(nodes: Mapping[str, Node], node_id: str) -> bool:
+    node = nodes.get(node_id)
+    return node is not None and node.state is not NodeState.READY
+
+
+def _has_completed(service: Service, task: Task) -> bool:
+    """Return whether a task has done its work. A service that publishes ports, or that restarts its
+    tasks after every exit, is meant to keep running, so its tasks never have."""
+    if task.state is not TaskState.COMPLETE:
+        return False
+    policy, endpoint = task.spec.restart, service.spec.endpoint
+    may_end = policy is not None and policy.condition is not RestartCondition.ANY
+    return is_job(service) or (may_end and not (endpoint is not None and endpoint.ports))
+
+
+def _stranded_nodes(tasks: Iterable[Task], nodes: Mapping[str, Node]) -> list[str]:
     """Return the absent nodes on which tasks were running when the swarm gave up on them."""
     lost = (TaskState.RUNNING, TaskState.ORPHANED)
-    return list({t.node_id: None for t in tasks if t.state in lost and t.node_id in absent_nodes})
+    return list(
+        {t.node_id: None for t in tasks if t.state in lost and _is_absent(nodes, t.node_id)}
+    )
+
+
+def _slot_of(service: Service, task: Task) -> int | str:
+    return task.node_id if is_pinned(service) else task.slot
 
 
 def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
@@ -177,6 +236,95 @@ def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
             newest[one.node_id if by_node else one.slot] = one
     ended = (TaskState.COMPLETE, *FAILED)
     return [t for t in newest.values() if t.desired_state <= TaskState.COMPLETE or t.state in ended]
+
+
+def _without_recovered(
+    service: Service, tasks: Collection[Task], nodes: Mapping[str, Node]
+) -> list[Task]:
+    """Leave out the failures after which their slot had a working task, because they do not explain
+    why tasks are missing now."""
+    worked_until: dict[int | str, float] = {}
+    for one in tasks:
+        if one.state >= TaskState.RUNNING and not _has_failed(one):
+            is_running = one.state is TaskState.RUNNING and not _is_absent(nodes, one.node_id)
+            slot, until = _slot_of(service, one), inf if is_running else one.status_at
+            worked_until[slot] = max(until, worked_until.get(slot, 0.0))
+    return [
+        one
+        for one in tasks
+        if not _has_failed(one) or one.status_at >= worked_until.get(_slot_of(service, one), 0.0)
+    ]
+
+
+def _first_overdue(
+    service: Service, tasks: Iterable[Task], missing: Collection[Task], nodes: Mapping[str, Node]
+) -> tuple[float, str]:
+    """Return the time from which a service's lack of tasks is a problem, and its description.
+    ``missing`` has the current task of each slot that does not serve."""
+    if not missing:  # the leader, or a Docker manager, may not have created the tasks yet
+        changed_at = max([service.updated_at, *(one.updated_at for one in tasks)])
+        return changed_at + START_S, "some of its tasks were stopped, and are not restarted"
+    task = min(missing, key=_start_deadline)
+    node = nodes.get(task.node_id)
+    hostnames = {node.id: node.hostname} if node is not None else {}
+    name, state = label(task, hostnames), describe_task(task, hostnames)
+    if task.state is TaskState.RUNNING:
+        cause = f"{name} has failed its health check"
+    elif task.state > TaskState.RUNNING:
+        cause = f"{name} {state}, and is not restarted"
+    else:
+        if service.after:
+            state = "waits for the services that it depends on"
+        cause = f"{name} has not started within {_start_allowance(task):g} s: it {state}"
+        if note := describe_problem(task):
+            cause += f" ({note})"
+    return _start_deadline(task), cause
+
+
+def _start_deadline(task: Task) -> float:
+    if task.state >= TaskState.RUNNING:
+        return 0.0
+    # In a gang, an update creates the task early, and sets `start_after` when the old one stops.
+    began = task.start_after if task.origin is TaskOrigin.UPDATED else 0.0
+    return max(began, task.created_at) + _start_allowance(task)
+
+
+def _start_allowance(task: Task) -> float:
+    container = task.spec.container
+    check = container.healthcheck if container is not None else None
+    if check is None:
+        return START_S
+    return min(START_S + check.start_period + check.interval, START_MAX_S)
+
+
+def _no_node_because(service: Service, nodes: Mapping[str, Node]) -> str:
+    """Return why a global service or job has a task on no node."""
+    from pyswarm.orchestrator.fit import meets  # it loads the scheduler, which commands rarely need
+
+    constraints = service.spec.task.placement.constraints
+    matching = [one for one in nodes.values() if meets(one, constraints)]
+    tolerations = policy_of(service.spec).tolerations
+    refusals = sorted(_refusal(one, tolerations) for one in matching)
+    if not refusals or "" in refusals:  # an available node fails a constraint on its neighbours
+        listed = ", ".join(constraints)
+        return (
+            f"no node meets its constraints: {listed}" if listed else "it has no task on any node"
+        )
+    more = ", …" if len(refusals) > NODES_NAMED_MAX else ""
+    return f"no node takes its tasks: {', '.join(refusals[:NODES_NAMED_MAX])}{more}"
+
+
+def _refusal(node: Node, tolerations: tuple[str, ...]) -> str:
+    """Return why a node takes no task with these tolerations; "" if it does."""
+    name = node.hostname or node.id
+    if node.spec.availability is not Availability.ACTIVE:
+        return (
+            f"{name} is {'drained' if node.spec.availability is Availability.DRAIN else 'paused'}"
+        )
+    if node.state is not NodeState.READY:
+        return f"{name} is {node.state}"
+    taints = untolerated(node.spec.labels, tolerations)
+    return f"{name} has the taint {taints[0]}" if taints else ""
 
 
 def _wanted(service: Service, slots: int) -> int:
@@ -252,22 +400,40 @@ def failed_before(retry: str, why: str) -> str:
     return f"{retry or 'failed before'}: {why}" if why else retry
 
 
-def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
+def trouble_of(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
     """Return the latest problem of a service with these tasks; None if none has one.
 
-    Failures under another spec than ``spec_version``, and those that a node caused, count only
-    while tasks are missing.
+    Failures under another spec than ``spec_version``, and those that a node caused, do not extend
+    ``until``, so they count only while tasks are missing.
     """
     troubled = [one for one in tasks if is_trouble(one)]
     last = latest(troubled)
     if last is None:
-        return None
+        return _deleted_failure(tasks, spec_version)
     failed = [one for one in troubled if _has_failed(one) and one.spec_version == spec_version]
     places = {one.slot or one.node_id for one in failed}
     is_repeated = last in failed and len(failed) > len(places)
     own = filter(ended_by_itself, failed)
     until = max((one.status_at + _quiet_s(one) for one in own), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
+
+
+def _deleted_failure(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
+    """Return the failure that the latest restarted task records. With a history limit below 2, the
+    failed task itself is deleted at once."""
+    restarted = [
+        one
+        for one in tasks
+        if (one.failed_before or one.failures)
+        and one.spec_version == spec_version
+        and one.desired_state <= TaskState.COMPLETE
+    ]
+    task = max(restarted, key=lambda one: one.created_at, default=None)
+    if task is None:
+        return None
+    is_repeated = max(task.failed_before, len(task.failures)) > 1
+    until = max(task.created_at, task.start_after) + (STEADY_S if is_repeated else QUIET_MIN_S)
+    return Diagnosis("a task failed; raise the task history limit to see why", is_repeated, until)
 
 
 def _quiet_s(failed: Task) -> float:

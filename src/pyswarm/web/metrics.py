@@ -149,12 +149,12 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
     is_healthy = bool(status.leader_id) and not any(
         node_problem(one, is_unreachable=one.id in lost) for one in contents.nodes
     )
-    absent = {one.id for one in contents.nodes if one.state is not NodeState.READY}
+    nodes = {one.id: one for one in contents.nodes}
     tasks: dict[str, list[Task]] = {}
     for task in contents.tasks:
         tasks.setdefault(task.service_id, []).append(task)
     for service in contents.services if status.leader_id else ():
-        summary = summarize(service, tasks.get(service.id, ()), contents.now, absent)
+        summary = summarize(service, tasks.get(service.id, ()), contents.now, nodes)
         is_behind = service_state(service, summary) in BEHIND
         is_healthy &= not is_behind
         healthy.add_metric((service.spec.name,), float(not is_behind))

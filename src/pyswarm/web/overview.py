@@ -15,7 +15,7 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
-from pyswarm.orchestrator.diagnosis import ServiceSummary, summarize
+from pyswarm.orchestrator.diagnosis import ServiceSummary, service_state, summarize
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.task import is_job, may_hold_node
 
@@ -38,7 +38,7 @@ class Overview:
         self._changed: dict[str, dict[str, Row | None]] = {kind: {} for kind in KINDS}
         self._services: dict[str, Service] = {}
         self._tasks: dict[str, dict[str, Task]] = {}  # by service
-        self._absent_nodes: set[str] = set()
+        self._nodes: dict[str, Node] = {}
         self._outdated: dict[str, None] = {}  # services whose rows must be rebuilt
         self._summaries: dict[str, ServiceSummary] = {}
         self._reasons: dict[str, str] = {}  # by service: why its pending task has no node
@@ -63,9 +63,8 @@ class Overview:
             self._services[thing.id] = thing
             self._outdated[thing.id] = None
         else:
-            if (thing.state is NodeState.READY) == (thing.id in self._absent_nodes):
-                self._absent_nodes ^= {thing.id}
-                self._outdated = dict.fromkeys(self._services)
+            self._on_node_change(self._nodes.get(thing.id), thing)
+            self._nodes[thing.id] = thing
             self._set("node", thing.id, node_row(thing))
 
     def remove(self, thing: Node | Service | Task) -> None:
@@ -82,17 +81,27 @@ class Overview:
                 table.pop(thing.id, None)
             self._set("service", thing.id, None)
         else:
-            self._absent_nodes.discard(thing.id)
+            self._on_node_change(self._nodes.pop(thing.id, None), None)
             self._set("node", thing.id, None)
 
+    def _on_node_change(self, old: Node | None, new: Node | None) -> None:
+        """Mark the services whose summary depends on this change of a node."""
+        was_absent, is_absent = (
+            x is not None and x.state is not NodeState.READY for x in (old, new)
+        )
+        if was_absent != is_absent:
+            self._outdated = dict.fromkeys(self._services)
+        else:  # the problem of a global service without tasks describes the nodes
+            self._outdated |= {id: None for id, one in self._summaries.items() if not one.wanted}
+
     def summarize(self, now: float) -> None:
-        """Rebuild the rows of the services that changed, or whose last failure has expired."""
+        """Rebuild the rows of the services that changed, or whose summary has expired."""
         expired = [id for id, summary in self._summaries.items() if 0.0 < summary.until <= now]
         for id in (*self._outdated, *expired):
             if (service := self._services.get(id)) is None:
                 continue
             tasks = self._tasks.get(id, {}).values()
-            summary = self._summaries[id] = summarize(service, tasks, now, self._absent_nodes)
+            summary = self._summaries[id] = summarize(service, tasks, now, self._nodes)
             if not summary.pending_task:
                 self._reasons.pop(id, None)
             self._set("service", id, service_row(service, tasks, summary, self._reasons.get(id)))
@@ -205,6 +214,8 @@ def _state(service: Service, summary: ServiceSummary) -> str:
         return "completed"
     if summary.is_scheduled:
         return "scheduled"
+    if service_state(service, summary) == "incomplete":
+        return "starting"
     if update is not None and update.state.is_paused:
         return "paused"
     if update is not None and update.state in UPDATING:
@@ -213,8 +224,7 @@ def _state(service: Service, summary: ServiceSummary) -> str:
         return "stopping"
     if not summary.wanted:
         return "idle"
-    needed = 1 if is_job(service) else summary.wanted - summary.completed
-    return "running" if summary.running >= needed else "starting"
+    return "starting" if is_job(service) and not summary.running else "running"
 
 
 def is_current(task: Task) -> bool:

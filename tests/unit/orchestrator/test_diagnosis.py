@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trio
 
+from pyswarm.model import Node
 from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
 from pyswarm.testing import LocalSwarm
 
@@ -23,9 +24,9 @@ async def web(task) -> None:
 IMAGES = {"done": done, "crash": crash, "web": web}
 
 
-async def summary(service, now=1e12, absent=()):
+async def summary(service, now=1e12, nodes=None):
     await service.refresh()
-    return summarize(service.value, [one.value for one in await service.tasks()], now, absent)
+    return summarize(service.value, [one.value for one in await service.tasks()], now, nodes or {})
 
 
 async def test_summary_reports_job_progress_and_pending_tasks() -> None:
@@ -62,7 +63,7 @@ async def test_summary_reports_job_progress_and_pending_tasks() -> None:
         for service, reason in pending.items():
             task = (await summary(service)).pending_task
             assert specific_reason(await cluster.explain(task)).startswith(reason)
-        found = await summary(running, absent={cluster.node_id})
+        found = await summary(running, nodes={cluster.node_id: Node(cluster.node_id)})
         assert (found.running, found.wanted) == (2, 3)
 
 
