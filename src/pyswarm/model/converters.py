@@ -33,14 +33,7 @@ from zoneinfo import ZoneInfo
 import attrs
 
 from pyswarm.model.labels import FrozenDict
-from pyswarm.model.round_trip import (
-    ConversionError,
-    at,
-    check_same,
-    is_model,
-    is_record,
-    limited_depth,
-)
+from pyswarm.model.round_trip import ConversionError, at, at_root, check_same, is_model, is_record
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
 from pyswarm.model.type_tags import Tagged, split_tags, untag
 
@@ -57,16 +50,15 @@ def to_data(
 ) -> Any:
     """Return the tagged data of a value. Raises ``ConversionError`` unless :func:`from_data` would
     return the same value. Values whose class is ``exempt`` may come back as plain data."""
-    with limited_depth():
-        data = at("", _converter(hint, format).write, value)
-        at("", check_same, value, from_data(data, hint, format), exempt)
+    converter = _converter(hint, format)
+    data = at_root(converter.write, value)
+    at_root(check_same, value, at_root(converter.read, data), exempt)
     return data
 
 
 def from_data(data: object, hint: Any, format: Format) -> Any:
     """Return the value that tagged or plain data stands for. Raises ``ConversionError``."""
-    with limited_depth():
-        return at("", _converter(hint, format).read, data)
+    return at_root(_converter(hint, format).read, data)
 
 
 class _Converter(Protocol):
@@ -217,6 +209,8 @@ class _Scalar:
         return data
 
     def read(self, data: Any) -> Any:
+        if type(data) is self._cls and self._cls in self._form.classes:
+            return data
         tag, data = untag(data)
         if tag.startswith(_ZONE_TAG) and self._cls in (date, datetime):
             zone = ZoneInfo(tag.removeprefix(_ZONE_TAG))
@@ -578,6 +572,8 @@ class _Untyped:
 
     def write(self, value: Any) -> Any:
         cls = type(value)
+        if cls is int or (cls is str and value.isascii()):  # the most common values
+            return value
         converter = _converter(cls, self._format)
         if isinstance(converter, _Untyped):
             raise ConversionError(
@@ -589,6 +585,8 @@ class _Untyped:
         return _tagged_unless(type(data), value, data)
 
     def read(self, data: Any) -> Any:
+        if type(data) is int or type(data) is str:
+            return data
         tag, plain = untag(data)
         cls = _BUILT_IN.get(_class_name(tag), type(plain))
         if cls is type(plain) and cls not in (list, dict):

@@ -21,7 +21,7 @@ from typing import Any, Generic, TypeVar
 
 from pyswarm.errors import InvalidArgument, UndecodableObject
 from pyswarm.model.converters import dumps, from_data, to_data
-from pyswarm.model.round_trip import ConversionError, at, check_same, is_record, limited_depth
+from pyswarm.model.round_trip import ConversionError, at, at_root, check_same, is_record
 from pyswarm.model.type_tags import Tagged, join_tags, split_tags, untag
 
 T = TypeVar("T")
@@ -82,6 +82,8 @@ class ObjectCodec(Generic[T]):
         merged = _with_unknown(data, stored, known)
         # What is stored comes first, so that writing 2.0 over 2 is no change.
         for candidate in [stored, merged] if merged == stored else [merged]:
+            if candidate is data:
+                break  # `to_data` has checked it
             with suppress(ConversionError):
                 at("", check_same, spec, from_data(candidate, self.cls, "json"))
                 return candidate
@@ -127,9 +129,10 @@ def plain_json(stored: bytes) -> Any:
 
 
 def _serialize(data: Any) -> bytes:
-    with limited_depth():
-        plain, tags = split_tags(_sorted(data))
-        text: str = at("", dumps, plain)
+    plain, tags = at_root(split_tags, data)
+    if tags:  # `dumps` sorts the keys, so the positions of the tags must be counted in that order
+        plain, tags = at_root(split_tags, at_root(_sorted, data))
+    text: str = at_root(dumps, plain)
     if type(plain) is dict and TYPES_KEY in plain and (tags or _is_tag_table(plain[TYPES_KEY])):
         raise ConversionError(f"the key {TYPES_KEY} is reserved")
     if tags:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 import attrs
@@ -40,11 +40,10 @@ def at(step: str, function: Callable[..., Any], *args: object) -> Any:
         raise ConversionError(str(error) or type(error).__name__, step) from error
 
 
-@contextmanager
-def limited_depth() -> Iterator[None]:
-    """Report unbounded recursion as a ``ConversionError``."""
+def at_root(function: Callable[..., Any], *args: object) -> Any:
+    """Call ``function`` for a whole value. Unbounded recursion becomes a ``ConversionError``."""
     try:
-        yield
+        return at("", function, *args)
     except RecursionError:
         raise ConversionError("the value contains itself or is nested too deeply") from None
 
@@ -71,11 +70,20 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
         raise ConversionError(f"this {cls.__name__} would be read back as {type(back).__name__}")
     if cls in _PRIMITIVES and value == back:
         return
-    if is_record(cls):
-        fields, fields_back = _fields(value), _fields(back)
+    if (names := _field_names(cls)) is not None:
+        for name in names:
+            at(
+                f".{name}",
+                check_same,
+                getattr(value, name, None),
+                getattr(back, name, None),
+                exempt,
+            )
+    elif is_model(cls):
+        fields, fields_back = _model_fields(value), _model_fields(back)
         for name in fields | fields_back:
             # Pydantic does not validate defaults, so it reads that of ``ratio: float = 0`` as 0.0.
-            is_default = is_model(cls) and name not in value.model_fields_set
+            is_default = name not in value.model_fields_set
             if is_default and fields.get(name) == fields_back.get(name):
                 continue
             at(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
@@ -100,14 +108,18 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
 _PRIMITIVES = frozenset({str, int, bool, bytes, type(None)})
 
 
-def _fields(record: Any) -> dict[str, Any]:
-    """Return the fields that are stored, or that take part in comparisons."""
-    cls = type(record)
-    if is_model(cls):
-        fields = {name: getattr(record, name, None) for name in cls.model_fields}
-        return fields | (record.model_extra or {}) | (record.__pydantic_private__ or {})
+@lru_cache(maxsize=4096)
+def _field_names(cls: type) -> tuple[str, ...] | None:
+    """Return the fields of an attrs class or dataclass that are stored or take part in comparisons,
+    or None for any other class."""
     if attrs.has(cls):
-        names = [field.name for field in attrs.fields(cls) if field.init or field.eq]
-    else:
-        names = [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
-    return {name: getattr(record, name, None) for name in names}
+        return tuple(field.name for field in attrs.fields(cls) if field.init or field.eq)
+    if dataclasses.is_dataclass(cls):
+        return tuple(field.name for field in dataclasses.fields(cls) if field.init or field.compare)
+    return None
+
+
+def _model_fields(model: Any) -> dict[str, Any]:
+    """Return the declared, extra and private fields of a Pydantic model."""
+    fields = {name: getattr(model, name, None) for name in type(model).model_fields}
+    return fields | (model.model_extra or {}) | (model.__pydantic_private__ or {})

@@ -11,6 +11,7 @@ the reader import anything.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
@@ -36,31 +37,34 @@ def untag(data: Any) -> tuple[str, Any]:
 def split_tags(tagged: Any) -> tuple[Any, Tags]:
     """Return the plain data, and its tags."""
     tags: Tags = {}
-    positions = count()
+    return _split(tagged, count(), tags), tags
 
-    def walk(data: Any) -> Any:
-        position = next(positions)
-        if type(data) is Tagged:
-            tags.setdefault(data.tag, []).append(position)
-            data = data.data
-        if type(data) is dict:
-            return {walk(key): walk(item) for key, item in data.items()}
-        return [walk(item) for item in data] if type(data) is list else data
 
-    return walk(tagged), tags
+def _split(data: Any, positions: Iterator[int], tags: Tags) -> Any:
+    position = next(positions)
+    if type(data) is Tagged:
+        tags.setdefault(data.tag, []).append(position)
+        data = data.data
+    if type(data) is dict:
+        return {
+            _split(key, positions, tags): _split(item, positions, tags)
+            for key, item in data.items()
+        }
+    return [_split(item, positions, tags) for item in data] if type(data) is list else data
 
 
 def join_tags(plain: Any, tags: Tags) -> Any:
     """Undo :func:`split_tags`."""
     by_position = {position: tag for tag, found in tags.items() for position in found}
-    positions = count()
+    return _join(plain, count(), by_position) if tags else plain
 
-    def walk(data: Any) -> Any:
-        tag = by_position.get(next(positions))
-        if type(data) is dict:
-            data = {walk(key): walk(item) for key, item in data.items()}
-        elif type(data) is list:
-            data = [walk(item) for item in data]
-        return data if tag is None else Tagged(tag, data)
 
-    return walk(plain) if tags else plain
+def _join(data: Any, positions: Iterator[int], tags: dict[int, str]) -> Any:
+    tag = tags.get(next(positions))
+    if type(data) is dict:
+        data = {
+            _join(key, positions, tags): _join(item, positions, tags) for key, item in data.items()
+        }
+    elif type(data) is list:
+        data = [_join(item, positions, tags) for item in data]
+    return data if tag is None else Tagged(tag, data)
