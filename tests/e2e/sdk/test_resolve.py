@@ -75,18 +75,23 @@ async def test_names_resolve_after_force_new_cluster() -> None:
     network, state = MemoryNetwork(), MemoryDirectory()
     async with one_node(network=network, state_dir=state) as cluster:
         await cluster.networks.create("back")
-        db = await cluster.services.create("db", image="sleeper", networks=["back"])
+        db = await cluster.services.create(
+            "db", image="sleeper", networks=["back"], restart={"delay": 0}
+        )
         await db.wait_converged()
         before = await cluster.resolve("db")
+        (stopped,) = await db.running()
     async with Cluster.open(
         state, network=network, executor=executor(), force_new_cluster=True
     ) as cluster:
         await cluster.wait_ready()
+        db = await cluster.services.get("db")
 
-        async def runs() -> bool:
-            return len(await addresses(cluster, "tasks.db")) == 1
+        async def is_replaced() -> bool:  # the old task counts as running until the node reports
+            return any(task.id != stopped.id for task in await db.running())
 
-        await until(runs)
+        await until(is_replaced)
+        assert len(await addresses(cluster, "tasks.db")) == 1
         assert await cluster.resolve("db") == before
 
 
