@@ -65,7 +65,7 @@ class Player:
 
     async def run(self, root: bytes, token: str, limit: trio.CapacityLimiter) -> None:
         network = TlsNetwork().for_node("127.0.0.3:0", None)
-        key, csr = joining.new_request()
+        key, csr = joining.new_key_and_csr()
         wanted = JoinRequest(
             f"agent {os.getpid()} {self.number}", token, network.advertised, self.description, csr
         )

@@ -30,7 +30,7 @@ def counts_tokens_per_queue(patch: Patch) -> None:
     def careless(tx: Any, lock: Any, earlier: Any) -> Any:
         return replace(lock, token=lock.version + 1)
 
-    patch.setattr(locks, "_granted", careless)
+    patch.setattr(locks, "_with_token", careless)
 
 
 @planted("locks", finds="fenced writes")
@@ -45,6 +45,6 @@ def grants_a_lock_to_the_last_waiter(patch: Patch) -> None:
 
     def careless(tx: Any, removed: Any) -> None:
         if removed.is_held and (queue := locks.queue_of(tx, removed.name)):
-            tx.update(locks._granted(tx, queue[-1], [removed]), because("lock-granted"))
+            tx.update(locks._with_token(tx, queue[-1], [removed]), because("lock-granted"))
 
     patch.setattr(locks, "_grant_next", careless)

@@ -59,14 +59,14 @@ def stops_without_handing_over_its_vote(patch: Patch) -> None:
 @planted("replicas", seed=3, finds="a clean stop hands over the vote")
 def keeps_its_vote_without_a_spare(patch: Patch) -> None:
     """An elastic replica gives its vote only to a spare, so scaling down costs the quorum."""
-    to_change = voters._to_change
+    to_change = voters._members_to_change
 
     def reluctant(members: Any, now: float) -> Any:
         count = sum(one.is_voter for one in members)
         has_surplus = count > (voters.wanted_voters(one.node for one in members) or 0)
         return (one for one in to_change(members, now) if has_surplus or not one.is_leaving(now))
 
-    patch.setattr(voters, "_to_change", reluctant)
+    patch.setattr(voters, "_members_to_change", reluctant)
 
 
 @planted("replicas", finds="a stopped replica keeps its state")

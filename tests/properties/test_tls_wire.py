@@ -201,7 +201,7 @@ def test_a_small_message_overtakes_a_large_one() -> None:
     queue, reader = frames.SendQueue(), frames.FrameReader()
     queue.put(wire.Lane.BULK, b"b" * 1_000_000)
     stream = queue.next_fragment()
-    queue.put(wire.Lane.PULSE, b"beat")
+    queue.put(wire.Lane.HEARTBEAT, b"beat")
     stream += queue.next_fragment()
     assert reader.feed(stream) == [b"beat"]
 
@@ -217,7 +217,7 @@ def test_full_queue_rejects_further_messages() -> None:
     queue = frames.SendQueue(limit=100)
     assert queue.put(wire.Lane.COMMON, b"x" * 90)
     assert not queue.put(wire.Lane.COMMON, b"x" * 20)
-    assert queue.put(wire.Lane.PULSE, b"x" * 10)
+    assert queue.put(wire.Lane.HEARTBEAT, b"x" * 10)
 
 
 def test_unsent_messages_can_be_taken_back_from_the_queue() -> None:
@@ -225,7 +225,7 @@ def test_unsent_messages_can_be_taken_back_from_the_queue() -> None:
     for i in range(3):
         queue.put(wire.Lane.COMMON, bytes([i]) * 100_000)
     queue.next_fragment()
-    assert [message[0] for _, message in queue.take_whole()] == [1, 2]
+    assert [message[0] for _, message in queue.take_unsent()] == [1, 2]
     assert queue.waiting_bytes == 100_000
 
 

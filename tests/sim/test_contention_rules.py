@@ -7,7 +7,7 @@ import pytest
 from pyswarm.invariants.contention import check_contention
 from pyswarm.model.requests import MoveTasks
 from pyswarm.node import control
-from pyswarm.node.rebalancing import better_places
+from pyswarm.node.rebalancing import plan_moves
 from pyswarm.testing.placement import fleet, node, requests, service
 
 
@@ -16,7 +16,7 @@ def deploy(spec):
 
 
 def rebalance(tx, context):
-    moves = tuple((one.task_id, one.target_id) for one in better_places(tx))
+    moves = tuple((one.task_id, one.target_id) for one in plan_moves(tx))
     control.run(tx, MoveTasks(moves), context)
 
 

@@ -23,7 +23,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.requests import CreateService, MoveTasks, UpdateNode
-from pyswarm.node.rebalancing import better_places
+from pyswarm.node.rebalancing import plan_moves
 from pyswarm.sim import Faults, Simulation
 from pyswarm.sim.campaign import run
 from pyswarm.sim.executor import ExecutorFaults
@@ -84,7 +84,7 @@ def test_moves_survive_a_leader_failure_without_repeating(way: str) -> None:
     if way == "drain":
         change(busy, Availability.DRAIN)
     else:
-        moves = better_places(store())
+        moves = plan_moves(store())
         assert len(moves) == 2
         ask(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))
     assert world.run_until(lambda: any(task.takes_over for task in store().tasks()), 30.0)

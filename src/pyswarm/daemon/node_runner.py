@@ -13,7 +13,7 @@ import trio
 
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.node.manager import MANAGER_COUNT_KEY
-from pyswarm.runtime.bootstrap import Prepare, Prepared, Settings
+from pyswarm.runtime.bootstrap import Prepare, PreparedNode, Settings
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.startup import at_once, entered
 
@@ -99,7 +99,7 @@ class NodeRunner:
 def with_retries(prepare: Prepare) -> Prepare:
     """Return ``prepare`` with retries until a manager answers, even if only "no leader"."""
 
-    async def insist() -> Prepared:
+    async def insist() -> PreparedNode:
         while True:
             try:
                 return await prepare()

@@ -32,7 +32,7 @@ from pyswarm.ioutil.listener import Address, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
-from pyswarm.runtime.bootstrap import Prepared
+from pyswarm.runtime.bootstrap import PreparedNode
 from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.storage.directory import hold, release
@@ -157,7 +157,7 @@ async def serve_node(
             await trio.sleep_forever()
 
 
-async def _prepare(prepare: sdk.Prepare) -> Prepared:
+async def _prepare(prepare: sdk.Prepare) -> PreparedNode:
     """Call ``prepare``, repeatedly while the previous process may still hold its resources."""
     deadline = trio.current_time() + RELEASE_S
     while trio.current_time() < deadline:

@@ -14,7 +14,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.node.convergence import Watcher
+from pyswarm.node.convergence import ConvergenceWatcher
 from pyswarm.store import Reader
 
 
@@ -27,8 +27,8 @@ def check_waits(view: Reader) -> Iterator[Violation]:
     for service in view.services():
         if service.job_status is not None:
             continue  # a schedule may have started another run
-        watcher = Watcher(service)
-        if watcher.look(view) is None:
+        watcher = ConvergenceWatcher(service)
+        if watcher.check(view) is None:
             yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")
         if _is_held_up(view, service):
             yield Violation("stuck update", f"{service.spec.name} waits for an empty slot")

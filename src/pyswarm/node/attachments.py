@@ -30,15 +30,21 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
     runtime = request.spec.attachment
     if runtime is None or not runtime.container_id:
         raise InvalidArgument("an attachment needs the id of its container")
-    wanted = {one.target: one for one in (_checked(tx, one) for one in request.spec.networks)}
+    wanted = {
+        one.target: one for one in (_resolve_config(tx, one) for one in request.spec.networks)
+    }
     for task in tx.tasks_of_node(node.id):
         if task.spec.attachment != runtime:
             continue
-        [had] = task.spec.networks
-        config = wanted.get(had.target)
-        if config is None or config.addresses != had.addresses or task.state > TaskState.RUNNING:
+        [existing] = task.spec.networks
+        config = wanted.get(existing.target)
+        if (
+            config is None
+            or config.addresses != existing.addresses
+            or task.state > TaskState.RUNNING
+        ):
             tx.delete("task", task.id, Reason("remove-task"))
-        elif wanted.pop(had.target) != had:  # the container was renamed
+        elif wanted.pop(existing.target) != existing:  # the container was renamed
             networks = tuple([replace(one, aliases=config.aliases) for one in task.networks])
             spec = replace(task.spec, networks=(config,))
             tx.update(replace(task, spec=spec, networks=networks), Reason("attach-container"))
@@ -46,7 +52,7 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
         _create(tx, node, runtime, config, context)
 
 
-def _checked(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
+def _resolve_config(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
     """Return ``config`` with the id of its network. Raises the error of a rule that it breaks."""
     network: Network = find(view, "network", config.target)
     if not network.spec.attachable:
@@ -95,11 +101,11 @@ def _check_address(view: Reader, network: Network, text: str) -> None:
         raise InvalidArgument(
             f"address {text} is not in a subnet of network {network.spec.name} ({subnets})"
         )
-    if any(one.partition("/")[0] == str(address) for one in _used(view, network)):
+    if any(one.partition("/")[0] == str(address) for one in _used_addresses(view, network)):
         raise AlreadyExists(f"address {text} is already in use on network {network.spec.name}")
 
 
-def _used(view: Reader, network: Network) -> Iterator[str]:
+def _used_addresses(view: Reader, network: Network) -> Iterator[str]:
     yield from (one.gateway for one in network.ipam)
     for service in view.services_using("network", network.id):
         vips = service.endpoint.virtual_ips if service.endpoint is not None else ()

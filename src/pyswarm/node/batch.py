@@ -17,8 +17,8 @@ from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.store import Reader
 
 PAYLOADS_BYTES_MAX = ENTRY_BYTES_MAX // 2
-"""The most payload bytes of one request. The whole request becomes one log entry; the other half of
-it is for the specs, their tasks, and other requests in the same turn."""
+"""The maximum payload size of one request. The whole request becomes one log entry; the other half
+of it is for the specs, their tasks, and other requests in the same turn."""
 
 
 PAYLOADS = Limit(
@@ -58,11 +58,11 @@ def with_ids(view: Reader, step: Step) -> Step:
         return step
 
     def found(reference: Reference) -> Any:
-        """Add the id to a reference. One to a missing object stays as it is, and is refused
-        later."""
+        """Add the id to a reference. A reference to a missing object is left unchanged, and is
+        rejected later."""
         kind, id, name, _ = named(reference)
-        there = None if id else view.by_name(kind, name)
-        return renamed(reference, there.id, name) if there is not None else reference
+        existing = None if id else view.by_name(kind, name)
+        return renamed(reference, existing.id, name) if existing is not None else reference
 
     task = with_references(spec.task, found)
     changed: Any = attrs.evolve(spec, task=task)

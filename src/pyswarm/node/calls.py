@@ -1,4 +1,5 @@
-"""The requests that a node has sent to the leader, and the calls that are not requests."""
+"""Tracks the requests that a node has forwarded to the leader, and defines the local calls that are
+not requests."""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ SERVED_MAX = 4096  # forwarded requests that are remembered, to recognize a dupl
 class Barrier:
     """Wait until this member's store has everything that was committed before the call.
 
-    After the reply the store of this member may be read: the read is linearizable.
+    After the reply, a read from this member's store is linearizable.
     """
 
 
@@ -48,12 +49,12 @@ class _Forwarded:
     deadline: float
 
 
-class Calls:
+class Forwarder:
     """Forwarded requests that the leader has not answered yet."""
 
     def __init__(self, out: Outbox, rng: Rng) -> None:
         self._out = out
-        self._next = rng.getrandbits(32)
+        self._last_number = rng.getrandbits(32)
         self.forwarded: dict[int, _Forwarded] = {}
         self._served: OrderedDict[tuple[str, int], None] = OrderedDict()
 
@@ -65,7 +66,8 @@ class Calls:
         now: float,
         deadline: float | None,
     ) -> None:
-        """Forward ``request``; without an answer in time its outcome is unknown."""
+        """Forward ``request`` to the leader. If no answer arrives in time, its outcome is
+        unknown."""
         if isinstance(request, Request):
             self.ask(leader, lambda number: ForwardRequest(number, request), done, now, deadline)
         else:
@@ -89,12 +91,12 @@ class Calls:
                 Unavailable(f"{FORWARDED_MAX} requests are already in flight", hint="retry later"),
             )
             return
-        self._next += 1
+        self._last_number += 1
         limit = now + FORWARD_TIMEOUT_S
         if deadline is not None:
             limit = min(limit, deadline)
-        self.forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
-        self._out.send(leader.node_id, leader.addr, message(self._next))
+        self.forwarded[self._last_number] = _Forwarded(leader.node_id, leader.addr, done, limit)
+        self._out.send(leader.node_id, leader.addr, message(self._last_number))
 
     def is_duplicate(self, node_id: str, number: int) -> bool:
         """Record another node's request, and return whether the network has delivered it before. A
@@ -113,8 +115,9 @@ class Calls:
             node_id, addr, ForwardReply(number, value, error)
         )
 
-    def answered(self, node_id: str, number: int, value: Any, error: SwarmError | None) -> None:
-        """Take an answer of ``node_id``. A second answer, or one from another node, is ignored."""
+    def on_reply(self, node_id: str, number: int, value: Any, error: SwarmError | None) -> None:
+        """Handle an answer from ``node_id``. A second answer, or one from the wrong node, is
+        ignored."""
         call = self.forwarded.get(number)
         if call is not None and call.node_id == node_id:
             self._finish(number, value, error)
@@ -123,29 +126,29 @@ class Calls:
         self.forwarded.pop(number).done(value, error)
 
     def expire(self, now: float) -> None:
-        """Fail requests whose time is up."""
-        self._give_up("the leader did not answer in time", lambda call: now >= call.deadline)
+        """Fail the requests whose deadline has passed."""
+        self._fail_matching("the leader did not answer in time", lambda call: now >= call.deadline)
 
-    def broken(self, addr: str) -> None:
-        """Fail all requests forwarded to ``addr``: the connection broke."""
-        self._give_up("the connection to the leader was lost", lambda call: call.addr == addr)
+    def on_connection_lost(self, addr: str) -> None:
+        """Fail all requests forwarded to ``addr``, because the connection broke."""
+        self._fail_matching("the connection to the leader was lost", lambda call: call.addr == addr)
 
-    def follow(self, leader_addr: str) -> None:
+    def on_leader_changed(self, leader_addr: str) -> None:
         """Fail requests forwarded to a former leader, which can no longer confirm them."""
-        self._give_up("leadership changed", lambda call: call.addr != leader_addr)
+        self._fail_matching("leadership changed", lambda call: call.addr != leader_addr)
 
-    def _give_up(self, reason: str, concerns: Callable[[_Forwarded], bool]) -> None:
+    def _fail_matching(self, reason: str, matches: Callable[[_Forwarded], bool]) -> None:
         for number, call in list(self.forwarded.items()):
-            if concerns(call):
+            if matches(call):
                 hint = "retry with the same request id"
                 error = Unavailable(reason, outcome="unknown", hint=hint)
                 self._finish(number, None, error)
 
     def wake_at(self) -> float:
-        """Return the monotonic time of the next deadline; some request must be waiting."""
+        """Return the monotonic time of the next deadline. At least one request must be waiting."""
         return min(call.deadline for call in self.forwarded.values())
 
     def close(self) -> None:
-        """Fail all requests: the node stops."""
+        """Fail all requests, because the node is stopping."""
         for number in list(self.forwarded):
             self._finish(number, None, Unavailable("the node is stopping", outcome="unknown"))

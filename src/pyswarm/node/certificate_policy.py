@@ -25,7 +25,7 @@ def own_node(machine: NodeMachine) -> Node | None:
     return known or machine.agent.node
 
 
-def needs_another(node: Node, role: Role, *, is_outdated: bool) -> bool:
+def needs_new_certificate(node: Node, role: Role, *, is_outdated: bool) -> bool:
     """Return whether a certificate of this ``role`` must be replaced now: either the node's role is
     another one, or the node is asked to renew and the certificate ``is_outdated`` (issued by a root
     that is being replaced)."""
@@ -33,18 +33,20 @@ def needs_another(node: Node, role: Role, *, is_outdated: bool) -> bool:
     return role_for(node) is not role or (is_asked and is_outdated)
 
 
-def objection(
+def rejection_reason(
     machine: NodeMachine, role: Role, given: tuple[bytes, bytes], trusted: tuple[bytes, bytes]
 ) -> str | None:
-    """Return why the node must not use a new certificate of this ``role``, or None if it may.
-    ``given`` are the roots at its issue (the swarm's, and the next one), ``trusted`` those that the
-    node trusts. If there is a reason, the node requests another certificate.
+    """Return the reason why the node must not use a new certificate of this ``role``, or None if it
+    may. If there is a reason, the node requests another certificate.
 
-    - A worker certificate, if the node has become a Raft member since it asked: the group would
-      count on its vote, but no member would accept its messages. Without a leader, it could get no
-      other certificate.
-    - A certificate given while the node trusts other roots. The rotation no longer waits for a node
-      with a certificate of the next root, so the node must trust that root before the old one is
+    ``given`` are the swarm's current and next root when the certificate was issued, and ``trusted``
+    are the roots that the node trusts. A certificate is rejected in two cases:
+
+    - It is a worker certificate, and the node has become a Raft member since it asked. The group
+      would count on the node's vote, but no member would accept its messages, and without a leader
+      it could get no other certificate.
+    - It was issued while the node trusts other roots. A rotation stops waiting for a node once it
+      has a certificate from the next root, so the node must trust that root before the old one is
       gone.
     """
     if role is not Role.MANAGER and machine.manager is not None:

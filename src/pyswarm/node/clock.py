@@ -56,19 +56,19 @@ def _long_durations() -> Durations:
 
 @attrs.frozen(eq=False)
 class Timings:
-    """Durations since this node became a manager."""
+    """The durations that a node has measured since it became a manager."""
 
     transactions: Durations = attrs.field(factory=_long_durations)
-    """The leader's turns, from the decision until a majority has them on disk."""
+    """The time of each turn on the leader, from its decision until a majority has it on disk."""
     starts: Durations = attrs.field(factory=_long_durations)
-    """Tasks, from their creation until they run, as the leader learns it."""
+    """The time from the creation of each task until the leader learns that it runs."""
     snapshots: Durations = attrs.field(factory=_long_durations)
-    """Snapshots, from their capture until they are on disk."""
+    """The time from the capture of each snapshot until it is on disk."""
     writes: Durations = attrs.field(factory=_long_durations)
-    """Requests to the swarm, from the call on this manager until they are carried out."""
+    """The time from each write call on this manager until the request is applied."""
     reads: Durations = attrs.field(factory=_long_durations)
-    """Reads that had to wait until this manager knew the latest state. Other reads take a few
-    microseconds, and measuring them would slow them down by about 14%."""
+    """The time of each read that had to wait until this manager knew the latest state. Other reads
+    take a few microseconds, and measuring them would slow them down by about 14%."""
 
     def record_task_start(self, change: Change) -> None:
         """Count a task that the leader has just seen running."""

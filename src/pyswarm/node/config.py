@@ -26,7 +26,8 @@ TICK_S = 0.05
 FORWARD_TIMEOUT_S = 5.0  # how long a follower waits for the leader's answer to a forwarded request
 
 FORWARDED_MAX = 10_000
-"""The most forwarded requests that a follower waits for. The leader's queue has the same limit."""
+"""The maximum number of forwarded requests that a follower waits for. The leader's queue has the
+same limit."""
 
 
 @attrs.frozen

@@ -21,25 +21,25 @@ class Context:
 
     rng: Rng
     leases: Leases
-    later: dict[str, None] | None = None
+    deferred_port_checks: dict[str, None] | None = None
     """The names of services whose ports are checked at the end of a request with several steps,
-    because two services may swap ports. None: ports are checked at once."""
+    because two services may swap ports. If it is None, ports are checked at once."""
     wall: Callable[[float], float] = float
-    """The wall clock's time at a moment of cluster time; without a leader's clock, both are the
-    same."""
+    """Converts cluster time to wall-clock time. By default, the two are the same."""
     scope: RequestScope | None = None
     """The scope of the request, if it came through a lease."""
     admission: Admission = Admission()
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
-        """Refuse ports that a service other than ``service_id`` publishes ("" for a new one)."""
-        if self.later is None:
+        """Reject ports that a service other than ``service_id`` publishes. The id is empty for a
+        new service."""
+        if self.deferred_port_checks is None:
             self.leases.check_ports(tx, spec, service_id)
         else:
-            self.later[spec.name] = None
+            self.deferred_port_checks[spec.name] = None
 
     @classmethod
-    def beside(cls, reconcilers: Iterable[object], rng: Rng) -> Context:
+    def for_reconcilers(cls, reconcilers: Iterable[object], rng: Rng) -> Context:
         """Return a context that shares the leases of the allocator among ``reconcilers``."""
         allocator = next(one for one in reconcilers if isinstance(one, Allocator))
         return cls(rng, allocator.leases)

@@ -31,7 +31,7 @@ from pyswarm.node import (
 )
 from pyswarm.node.batch import about, check_expected, check_size, with_ids
 from pyswarm.node.context import Context
-from pyswarm.node.stack_record import forget_without_services, remember
+from pyswarm.node.stack_record import delete_unused_undo_plan, remember
 from pyswarm.node.turn import kind_of
 from pyswarm.store import Transaction
 
@@ -40,9 +40,9 @@ STEPS_PER_SLICE = 32
 work."""
 
 
-def together(tx: Transaction, request: requests.Together, context: Context) -> Lock | None:
-    """Carry out all steps at once; see :func:`in_slices`."""
-    slices = in_slices(tx, request, context)
+def run_batch(tx: Transaction, request: requests.Together, context: Context) -> Lock | None:
+    """Run all steps of a batch without pausing; see :func:`run_batch_in_slices`."""
+    slices = run_batch_in_slices(tx, request, context)
     try:
         while True:
             next(slices)
@@ -51,12 +51,12 @@ def together(tx: Transaction, request: requests.Together, context: Context) -> L
         return lock
 
 
-def in_slices(
+def run_batch_in_slices(
     tx: Transaction, request: requests.Together, context: Context
 ) -> Generator[None, None, Lock | None]:
-    """Carry out the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE`.
-    The first error ends the whole request; its ``details`` have the ``kind`` and ``name`` of the
-    step's object."""
+    """Run the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE`. The
+    first error ends the whole request; its ``details`` have the ``kind`` and ``name`` of the step's
+    object."""
     check_size(payload_size(request))
     check_expected(tx, request.expect)
     lock = None
@@ -64,8 +64,8 @@ def in_slices(
         lock = locks.acquire_lock(tx, request.lock, context)
         context = attrs.evolve(context, scope=requests.RequestScope(owner=lock.id))
     mark = tx.mark()
-    later: dict[str, None] = {}
-    context = attrs.evolve(context, later=later)
+    deferred_port_checks: dict[str, None] = {}
+    context = attrs.evolve(context, deferred_port_checks=deferred_port_checks)
     removed = [
         tx.service(one.service_id)
         for one in request.steps
@@ -79,7 +79,7 @@ def in_slices(
             raise
         if not number % STEPS_PER_SLICE:
             yield
-    for name in later:
+    for name in deferred_port_checks:
         if (service := tx.by_name("service", name)) is not None:
             try:
                 context.leases.check_ports(tx, service.spec, service.id)
@@ -87,7 +87,7 @@ def in_slices(
                 error.details |= {"kind": "service", "name": name}
                 raise
     for stack in dict.fromkeys(one.spec.labels.get(NAMESPACE, "") for one in removed if one):
-        forget_without_services(tx, stack, context.rng)
+        delete_unused_undo_plan(tx, stack, context.rng)
     if request.stack and (tx.mark() > mark or not request.steps):  # admission may undo all steps
         mark = tx.mark()
         remember(tx, request.stack, request.back, context.rng)
@@ -95,7 +95,7 @@ def in_slices(
     return lock
 
 
-CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
+HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.CreateService: services.create_service,
     requests.UpdateService: services.update_service,
     requests.RemoveService: services.remove_service,
@@ -136,15 +136,15 @@ CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.AssignSubnets: networks.assign_subnets,
     requests.SubnetsReleased: networks.subnets_released,
     requests.SetAttachments: attachments.set_attachments,
-    requests.Together: together,
+    requests.Together: run_batch,
 }
 """The function for each request class. The leader's own dispatcher sends ``RegisterNode`` and the
 two after it."""
 
 
 def run(tx: Transaction, body: Any, context: Context) -> Any:
-    """Carry out ``body``; return the object that it wrote, or None after a removal."""
-    handler = CONTROL.get(type(body))
+    """Run the handler of ``body``. Return the object that it wrote, or None after a removal."""
+    handler = HANDLERS.get(type(body))
     if handler is None:
         raise Internal(f"no such request: {type(body).__name__}")
     _check_limits(tx, body)
@@ -174,11 +174,11 @@ def check_request(request: Request) -> None:
     size = size_of(body if request.scope is None else request)
     if size > REQUEST_BYTES.maximum:
         if (spec := getattr(body, "spec", None)) is not None:
-            check_spec(spec)  # its limits are lower, so they are the ones to report
+            check_spec(spec)  # a spec has lower limits, so its error is more useful
         REQUEST_BYTES.check(size)
 
 
-_UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
+_FIND_UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
     requests.UpdateService: lambda tx, body: tx.service(body.service_id),
     requests.UpdateNode: lambda tx, body: tx.node(body.node_id),
     requests.UpdateVolume: lambda tx, body: tx.get("volume", body.id),
@@ -192,7 +192,7 @@ _UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
 
 def _check_limits(tx: Transaction, body: Any) -> None:
     """Check the spec, labels or node description that a request is about to store."""
-    if (updated := _UPDATED.get(type(body))) is None:
+    if (updated := _FIND_UPDATED.get(type(body))) is None:
         spec = body.description if type(body) is requests.JoinNode else getattr(body, "spec", None)
         if spec is not None:
             check_spec(spec)
@@ -206,8 +206,8 @@ def _check_limits(tx: Transaction, body: Any) -> None:
 
 
 def check_caller(identity: Identity | None, body: Any) -> None:
-    """Check that a caller may make a request: managers and this process itself (None) may make any,
-    a worker may only leave, and attach its own containers to networks.
+    """Check that a caller may make a request. Managers and this process itself (None) may make any
+    request. A worker may only leave the swarm, and attach its own containers to networks.
 
     Raises ``PermissionDenied``. A join is authorised by its token.
     """

@@ -32,7 +32,7 @@ from pyswarm.node.convergence_results import (
     Outcome as Outcome,
     Progress as Progress,
 )
-from pyswarm.node.waiting import lasting_obstacles, waits_for_place
+from pyswarm.node.waiting import is_waiting_for_placement, lasting_obstacles
 from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
@@ -67,11 +67,11 @@ START_FIRST_HINT = (
 )
 
 
-class Watcher:
-    """Watches one service. Call :meth:`look` after each commit until it returns the outcome.
+class ConvergenceWatcher:
+    """Watches one service. Call :meth:`check` after each commit until it returns the outcome.
 
     With ``monitored``, an update's last monitor period must be over, and a service whose tasks keep
-    failing is ``Failed``. The caller then waits for :func:`monitor_left`, which needs a clock.
+    failing is ``Failed``. The caller then waits for :func:`monitor_time_left`, which needs a clock.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Watcher:
             self._check_slots(*self._uncounted)
         return self._progress
 
-    def look(self, view: Reader) -> Outcome | None:
+    def check(self, view: Reader) -> Outcome | None:
         """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
         service: Service = view.need("service", self._id)
         if service.set_aside:
@@ -113,7 +113,7 @@ class Watcher:
         self._newest = max(self._newest, service.spec_version)
         outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
-            return keeps_failing(view, service)
+            return repeated_failure(view, service)
         if not isinstance(outcome, Converged):
             return outcome
         if self._monitored and is_updating(service):
@@ -123,8 +123,8 @@ class Watcher:
             return Failed(service, self._rolled_back, failed_tasks)
         return outcome
 
-    def late(self, timeout: float) -> DeadlineExceeded:
-        """Return the error for a timeout."""
+    def timeout_error(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a wait that has timed out."""
         return DeadlineExceeded(
             f"service did not converge within {timeout:g} s: {self.progress}",
             details={"wanted": self.progress.wanted, "done": self.progress.done},
@@ -192,7 +192,9 @@ class Watcher:
     ) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
         others = [view.need("service", id) for id in awaited_services(view, service)]
-        if blocked := starts_after(service, [o for o in others if self._will_not_start(view, o)]):
+        if blocked := blocked_by_dependencies(
+            service, [o for o in others if self._will_not_start(view, o)]
+        ):
             return blocked
         stuck = _StuckSlots(view, service)
         if not all(map(stuck.add, slots)):
@@ -211,14 +213,16 @@ class Watcher:
             if _needs_spare_room(view, service, stuck.unplaced):
                 reasons.append(START_FIRST_HINT)
         if stuck.ended:
-            return Failed(service, "; ".join([_ended(stuck.ended), *reasons]), tuple(stuck.ended))
+            return Failed(
+                service, "; ".join([_describe_ended(stuck.ended), *reasons]), tuple(stuck.ended)
+            )
         if not reasons:
             return None
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
 
     def _will_not_start(self, view: Reader, other: Service) -> bool:
         """Return whether a dependency of the watched service is stuck or has no eligible node."""
-        outcome = Watcher(other, self._make_scheduler).look(view)
+        outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
         if isinstance(outcome, Converged):
             return is_global(other) and not outcome.tasks
         return outcome is not None
@@ -243,7 +247,7 @@ class _StuckSlots:
         starting = [task for task in live if not _is_seen_running(view, task)]
         if starting:
             self.unplaced += starting
-            return all(waits_for_place(view, task) for task in starting)
+            return all(is_waiting_for_placement(view, task) for task in starting)
         if live:
             node = view.node(live[0].node_id)
             if is_global(service) and node and node.spec.availability is Availability.PAUSE:
@@ -262,13 +266,13 @@ class _StuckSlots:
         return has_stopped(newest, view) and not should_restart(newest, tasks)
 
 
-def starts_after(service: Service, others: Iterable[Service]) -> Blocked | None:
+def blocked_by_dependencies(service: Service, others: Iterable[Service]) -> Blocked | None:
     """Return the outcome of a service that waits for ``others``, which will not start."""
     names = ", ".join(other.spec.name for other in others)
     return Blocked(service, f"it starts after {names}", (), ()) if names else None
 
 
-def keeps_failing(
+def repeated_failure(
     view: Reader, service: Service, *, only_rejected: bool = False, even_running: bool = False
 ) -> Failed | None:
     """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
@@ -288,7 +292,7 @@ def keeps_failing(
     return None
 
 
-def monitor_left(outcome: Outcome, now: float, period: float | None = None) -> float:
+def monitor_time_left(outcome: Outcome, now: float, period: float | None = None) -> float:
     """Return the seconds until every task of a converged service has run for ``period``, which
     defaults to the service's monitor period. ``now`` is the wall clock."""
     if not isinstance(outcome, Converged):
@@ -296,8 +300,8 @@ def monitor_left(outcome: Outcome, now: float, period: float | None = None) -> f
     if period is None:
         update = outcome.service.spec.update
         period = update.monitor if update and update.monitor else MONITOR_S
-    began = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
-    return min(period, max(0.0, max(began, default=0.0) + period - now))
+    start_times = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
+    return min(period, max(0.0, max(start_times, default=0.0) + period - now))
 
 
 def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
@@ -383,7 +387,7 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
     )
 
 
-def _ended(tasks: Iterable[Task]) -> str:
+def _describe_ended(tasks: Iterable[Task]) -> str:
     """Explain in one sentence why tasks ended and are not restarted."""
     reasons = dict.fromkeys(
         _error_message(task)

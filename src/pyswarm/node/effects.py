@@ -51,9 +51,11 @@ class SaveSnapshot(Effect):
 
 @frozen
 class WrapKeys(Effect):
-    """Wrap the keys of this node's disk with ``unlock_key`` (empty: store them in clear), from the
-    swarm object of ``version``; then answer ``KeysWrapped``. Version 0: the node is not a manager
-    (any more), so its keys are stored in clear."""
+    """Wrap the keys of this node's disk with ``unlock_key``, then answer ``KeysWrapped``.
+
+    ``version`` is that of the swarm object which holds the key. With an empty key, the keys are
+    stored unencrypted. Version 0 means that the node is not a manager, which has the same effect.
+    """
 
     unlock_key: bytes = attrs.field(repr=False)
     version: int
@@ -83,7 +85,7 @@ class Reply(Effect):
 
 @frozen
 class Published(Effect):
-    """Tell watchers that ``commit`` is installed on this member. It is None after a snapshot
+    """Notify watchers that ``commit`` is installed on this member. It is None after a snapshot
     replaced the whole store (``restored``)."""
 
     commit: Commit | None
@@ -92,7 +94,7 @@ class Published(Effect):
 
 @frozen
 class Observed(Effect):
-    """An event for logs and metrics: its name and its fields (see docs/logging)."""
+    """An event for logs and metrics. The events are listed in ``docs/monitoring.md``."""
 
     event: str
     fields: dict[str, Any] = attrs.field(factory=dict)
@@ -101,7 +103,8 @@ class Observed(Effect):
 
 @frozen
 class Halted(Effect):
-    """The node has stopped by its own decision (``reason``): left, removed, failed, stopped."""
+    """The node has stopped by its own decision. ``reason`` is ``left``, ``removed``, ``failed`` or
+    ``stopped``."""
 
     reason: str
     error: SwarmError | None = None

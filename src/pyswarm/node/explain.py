@@ -1,4 +1,4 @@
-"""Explanations of why a task was placed on its node, or on none, from the settled store.
+"""Explanations of why a task was placed on its node, or on none, computed from the committed store.
 
 Each query gets a new scheduler, built from the store alone. So any manager can answer, and all
 managers with the same strategy and filters give the same answer at the same version.
@@ -24,7 +24,7 @@ from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Reader
 
-EXPLAINED_MAX = 100  # the most tasks of a service that are explained; the others are alike
+EXPLAINED_MAX = 100  # the maximum number of explained tasks of a service; the others are alike
 
 
 def explain_task(

@@ -17,7 +17,7 @@ from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.store import Transaction
 
-USERS_NAMED_MAX = 10
+RESOURCES_NAMED_MAX = 10
 """How many resources an error names: Swarm's own limit, which keeps the message readable."""
 
 
@@ -44,7 +44,7 @@ def remove_extension(tx: Transaction, request: RemoveExtension, context: Context
     if users:
         raise InvalidArgument(
             f"extension '{name}' is in use by the following resource(s): "
-            + ", ".join(users[:USERS_NAMED_MAX])
+            + ", ".join(users[:RESOURCES_NAMED_MAX])
         )
     tx.delete("extension", extension.id, Reason("remove-extension", (name,)))
 

@@ -3,17 +3,18 @@
 A replica surveys its peers repeatedly, and passes each :class:`Survey` to a :class:`Formation`. It
 joins as soon as a manager answers. It founds a swarm only if all of these hold:
 
-1. **Every peer answers that it has no state.** A majority would not do, because the missing peer
+1. **Every peer answers that it has no state.** A majority is not enough, because the missing peer
    may be the last member of a swarm whose other members lost their disks.
-2. **Every peer knows the same peers, and this replica has the lowest address.** So there is one
-   founder, even while a DNS name is still gaining addresses.
+2. **Every peer knows the same peers, and this replica has the lowest address.** This ensures a
+   single founder, even while a DNS name is still gaining addresses.
 3. **Two surveys in a row found the same runs.** The answers of one survey are given at different
    times, during which a swarm can pass from a peer that answers late to one that answered early. A
    replica does not answer while it founds or joins, and starts a new run after that or a restart.
    Equal runs therefore prove that all peers were without state at one instant.
 
-Nothing is stored, so a lost disk cannot break a promise. The rules rely on ``peers`` listing every
-replica that runs. An address is therefore forgotten only after it has been unlisted for a while.
+The protocol stores nothing, so the loss of a disk cannot violate it. The rules rely on ``peers``
+listing every replica that runs. An address is therefore forgotten only after it has been unlisted
+for a while.
 
 A list of peers that start one by one cannot meet the first two rules. There the first entry founds
 the swarm without the peers that do not answer.
@@ -143,7 +144,7 @@ class Formation:
         self._confirming = runs
         if self._is_confirmed(previous):
             return FoundSwarm()
-        return Wait(_waiting("the peers to confirm that they have no state", ()))
+        return Wait(_waiting_error("the peers to confirm that they have no state", ()))
 
     def _is_confirmed(self, previous: dict[str, str]) -> bool:
         return self._confirming == previous
@@ -153,19 +154,27 @@ class Formation:
         if is_first is not None:
             absent = _unanswered_peers(survey, "unreachable")
             survey = {addr: one for addr, one in survey.items() if addr not in absent}
-        if (silence := explain_silence(survey)) is not None:
+        if (silence := unanswered_peers_error(survey)) is not None:
             return silence
         states = states_of(survey)
         if members := [addr for addr, one in states.items() if one.swarm_id]:
-            return _waiting("a manager of the swarm that these peers belong to", members)
+            return _waiting_error("a manager of the swarm that these peers belong to", members)
         if (count := len({one.run for one in states.values()})) < self._expect:
-            return _waiting(f"{self._expect} replicas, but the peers are only {count}", states)
+            return _waiting_error(
+                f"{self._expect} replicas, but the peers are only {count}", states
+            )
         if is_first is not None:
-            return None if is_first else _waiting("the first of the peers to found the swarm", ())
+            return (
+                None
+                if is_first
+                else _waiting_error("the first of the peers to found the swarm", ())
+            )
         if differing := [addr for addr, one in states.items() if one.peers != self.own.peers]:
-            return _waiting(f"these peers to list exactly {', '.join(self.own.peers)}", differing)
+            return _waiting_error(
+                f"these peers to list exactly {', '.join(self.own.peers)}", differing
+            )
         if states[founder := min(states)].run != self.own.run:
-            return _waiting("this peer to found the swarm", [founder])
+            return _waiting_error("this peer to found the swarm", [founder])
         return None
 
 
@@ -240,7 +249,7 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     return error
 
 
-def explain_silence(survey: Survey) -> SwarmError | None:
+def unanswered_peers_error(survey: Survey) -> SwarmError | None:
     """Return an error that names the peers which reported no state, or None if all did."""
     if addrs := list(_unanswered_peers(survey, "wrong-secret")):
         return WrongSecret(
@@ -271,7 +280,7 @@ def _check_accepted(survey: Survey) -> None:
         survey, "not-forming"
     )
     is_by_swarm = any(one.is_member for one in rejections.values())
-    error = explain_silence(rejections)
+    error = unanswered_peers_error(rejections)
     if error is not None and (is_by_swarm or 2 * len(rejections) >= len(survey)):
         raise error
 
@@ -284,7 +293,7 @@ def _unanswered_peers(survey: Survey, cause: str) -> dict[str, NoAnswer]:
     }
 
 
-def _waiting(what: str, peers: Iterable[str]) -> PeerUnreachable:
+def _waiting_error(what: str, peers: Iterable[str]) -> PeerUnreachable:
     addrs = list(peers)
     listed = f": {', '.join(addrs)}" if addrs else ""
     return PeerUnreachable(f"waiting for {what}{listed}", details={"peers": addrs})

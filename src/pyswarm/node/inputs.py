@@ -16,8 +16,8 @@ from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Barrier
 
 CALL_BATCH_MAX = 64
-"""The most calls that the machine gets as one input. More would keep other tasks of the loop
-waiting."""
+"""The maximum number of calls that the machine gets as one input. More would keep other tasks of
+the loop waiting."""
 
 
 @frozen
@@ -29,8 +29,8 @@ class Wake:
 
 @frozen
 class FromPeer:
-    """A ``message`` from another node, whose certificate proves its ``identity`` (None: no
-    certificate)."""
+    """A ``message`` from another node. ``identity`` comes from the sender's certificate, and is
+    None if it has none."""
 
     identity: Identity | None
     addr: str
@@ -59,8 +59,8 @@ class CallBatch:
 
 @frozen
 class Persisted:
-    """The disk's answer to ``PersistLog`` for the member id ``seat``; ``error`` is its message if
-    the write failed.
+    """The disk's answer to ``PersistLog``. ``seat`` is the Raft member id from that effect, and
+    ``error`` is the error message if the write failed.
 
     After an error the disk writes nothing until it gets the failed writes again, in order. With
     ``is_final`` it writes nothing before the node restarts.
@@ -83,8 +83,8 @@ class SnapshotSaved:
 
 @frozen
 class KeysWrapped:
-    """The disk's answer to ``WrapKeys``. ``needs_snapshot``: the log still needs a data key that
-    was stored in clear, until a snapshot replaces the entries sealed with it."""
+    """The disk's answer to ``WrapKeys``. ``needs_snapshot`` means that the log still uses a data
+    key that was stored unencrypted, until a snapshot replaces the entries sealed with it."""
 
     needs_snapshot: bool
 
@@ -99,8 +99,9 @@ class FromExecutor:
 @exported_by("pyswarm")
 @frozen
 class SessionBroken:
-    """The connection to the node at ``addr`` broke or failed, for this ``reason`` ("": the same as
-    last time). ``untrusted``: one of the two nodes does not trust the other's certificate."""
+    """The connection to the node at ``addr`` broke or could not be opened. An empty ``reason``
+    means the same reason as last time. ``untrusted`` means that one of the two nodes does not trust
+    the other's certificate."""
 
     addr: str
     reason: str = ""
@@ -118,8 +119,8 @@ class PeersFound:
 
 @frozen
 class Stop:
-    """Stop cleanly: this node's tasks end within their grace periods; it stays a member. With
-    ``keep_tasks`` they keep running instead."""
+    """Stop cleanly. The node stays a member, and its tasks end within their grace periods, unless
+    ``keep_tasks`` keeps them running."""
 
     keep_tasks: bool = False
 

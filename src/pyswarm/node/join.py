@@ -1,4 +1,4 @@
-"""The request by which a node joins, and how a node learns that it was removed."""
+"""Builds a node's join request, and detects that a node was removed."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def join_request(message: JoinRequest) -> Request:
     return Request(message.request_id, body, None)
 
 
-class Removal:
+class RemovalDetector:
     """Decides whether this node was removed, from the sessions that managers refuse.
 
     The removal is certain if the manager has the node on its list of removed nodes, or if the
@@ -39,12 +39,13 @@ class Removal:
     def __init__(self) -> None:
         self._unknown_since: float | None = None
 
-    def known(self) -> None:
-        """Note that a leader knows this node."""
+    def on_accepted(self) -> None:
+        """Note that a leader has accepted this node's session."""
         self._unknown_since = None
 
-    def refused(self, refusal: SessionRefused, session_id: str, now: float) -> bool:
-        """Note a manager's refusal while ``session_id`` is open; return whether to stop."""
+    def on_refused(self, refusal: SessionRefused, session_id: str, now: float) -> bool:
+        """Record a refused session, and return whether the node must stop. ``session_id`` is that
+        of the open session, if any."""
         if refusal.code not in ("not_found", REMOVED_CODE):
             return False
         if self._unknown_since is None:

@@ -1,12 +1,12 @@
 """The leader's own state: cluster time, reconcilers, sessions, and turns.
 
-A leadership begins when the no-op of its term is applied: then the store has everything that was
-committed before. Every reconciler is rebuilt from the store, and every node is expected to report.
-When the leader steps down, all of this is dropped, and waiting requests fail. No state here has to
-survive, because all of it can be rebuilt from the store.
+A leadership begins when the no-op entry of its term is applied, because the store then has
+everything that was committed before. Every reconciler is rebuilt from the store, and every node is
+expected to report. When the leader steps down, all of this is dropped, and waiting requests fail.
+No state here has to survive, because all of it can be rebuilt from the store.
 
-A leader appends one entry at a time, and only here: a turn, or a change of the membership. So the
-version of a turn is known when it opens: the index after the last one.
+A leader appends one entry at a time, and only from this module: either a turn or a membership
+change. The version of a turn is therefore known when it opens: it is the next log index.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ from pyswarm.node.networks import create_predefined
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.plugins import scheduler_for
-from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
+from pyswarm.node.reconcilers import TurnReconciler, concerns_reconcilers
 from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import Supervisor
@@ -80,10 +80,12 @@ from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 
 QUEUE_MAX = 10_000
-"""Requests that may wait for a turn; more are refused (``Unavailable``), to bound memory."""
+"""The maximum number of requests that wait for a turn. Further ones are rejected with
+``Unavailable``, to bound memory."""
 
 OBJECTS_PER_STEP = 2_000
-"""Objects read in one step of rebuilding. Most take 1 to 3 µs, and one with leases takes 30."""
+"""The number of objects read in one step of rebuilding the reconcilers. Most take 1 to 3 µs, and
+one with leases takes 30 µs."""
 
 UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 """The number of nodes that a new leader sets to *unknown* in one turn."""
@@ -150,7 +152,7 @@ class Leadership:
         self._now = self._started_at = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
-        self._lock_timers.align(store, now)
+        self._lock_timers.sync_with_store(store, now)
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
         self._built_in_this_step = False
@@ -238,7 +240,7 @@ class Leadership:
             refuse = partial(_refuse, error)
             self._queue.append(Work(refuse, done, request.id, call_id=request.call_id))
             return
-        run: Any = control.in_slices if isinstance(body, Together) else control.run
+        run: Any = control.run_batch_in_slices if isinstance(body, Together) else control.run
         if replaced:
             run = partial(self._run_replacing, replaced)
         elif may_change_managers and (
@@ -291,7 +293,8 @@ class Leadership:
             self.submit_internal(rejoin)
 
         def done(_: Node | None, error: SwarmError | None) -> None:
-            # Read the store: if registering changed nothing, `_` lacks the turn's other changes.
+            # The node is read from the store because, if registering changed nothing, the result
+            # lacks the turn's other changes.
             node = self._store.node(node_id)
             if node is not None and error is None and node.state is not NodeState.DISCONNECTED:
                 dispatcher.opened(node, addr, self._store, self.managers(), self._now)
@@ -325,7 +328,7 @@ class Leadership:
     # -- turns ------------------------------------------------------------------------------
 
     def work(self, now: float) -> None:
-        """Open the next turn if there is something to decide and nothing in flight."""
+        """Open the next turn if there is something to decide and no entry is in flight."""
         self._now = now
         if self._turn is not None:
             return
@@ -389,7 +392,7 @@ class Leadership:
                 self._quiet_until = turn.tx.now + self._config.tick_s
             self._answer(turn)
             return True
-        self._turn = turn  # before `propose`: if that raises, `close` answers the callers
+        self._turn = turn  # set first, so that `close` answers the callers if `propose` raises
         index = self._replica.propose(entry)
         assert index == turn.tx.version, f"proposed at {index}, decided for {turn.tx.version}"
         return False
@@ -560,7 +563,7 @@ class Leadership:
                 else:
                     self._out.observe("voter.removed", replica=nodes[change.id].id)
                 return True
-        if store.swarm.is_forming and voters.has_gathered(states):
+        if store.swarm.is_forming and voters.has_enough_replicas(states):
             self._queue.appendleft(Work(_end_forming, _ignore_outcome))
         for node in voters.dead_replicas(states, cluster_now):
             self._out.observe("replica.removed", replica=node.id)
@@ -582,7 +585,7 @@ class Leadership:
         return self._turn is None and self._membership_index is None and not waiting
 
     @property
-    def reconcilers(self) -> list[Reconciling]:
+    def reconcilers(self) -> list[TurnReconciler]:
         """The reconcilers, in the order of a round."""
         return list(self._supervisor.reconcilers)
 

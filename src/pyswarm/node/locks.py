@@ -25,11 +25,11 @@ from pyswarm.store import Change, Reader, Transaction
 if TYPE_CHECKING:
     from pyswarm.node.context import Context
 
-HELD_SHARE = 0.9
+HOLD_FRACTION = 0.9
 """The fraction of the ``ttl`` after which the holder gives up, counted from when it sent its last
 successful renewal. The rest is a margin for clock drift and for cancelling the block."""
 
-RENEW_SHARE = 0.25
+RENEW_FRACTION = 0.25
 """The fraction of the ``ttl`` after which a lease is renewed. Most of it remains for an
 election."""
 
@@ -79,7 +79,7 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     LOCKS.check(tx.count("lock") + 1)
     if must_wait:
         return tx.create(lock, because("lock-awaited", len(queue)))
-    return tx.create(_granted(tx, lock, queue), because("lock-granted"))
+    return tx.create(_with_token(tx, lock, queue), because("lock-granted"))
 
 
 def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
@@ -133,7 +133,7 @@ def _grant_next(tx: Transaction, removed: Lock) -> None:
         if lock.is_held:
             holders.append(lock)
         elif _has_room(holders, lock):
-            granted = _granted(tx, lock, [removed, *holders[-1:]])
+            granted = _with_token(tx, lock, [removed, *holders[-1:]])
             holders.append(tx.update(granted, because("lock-granted")))
         else:
             return
@@ -144,7 +144,7 @@ def _has_room(holders: list[Lock], lock: Lock) -> bool:
     return len(holders) < lock.limit and all(len(holders) < one.limit for one in holders)
 
 
-def _granted(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
+def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
     # The version makes the token increase from turn to turn. Cluster time, in microseconds, keeps
     # it increasing after a restore from a backup, which lowers the version. Further grants in the
     # same turn increment it.
@@ -173,7 +173,7 @@ class LockTimers:
         self._deadlines: dict[str, tuple[int, float]] = {}  # id → renewals, deadline
         self._earliest = inf  # no deadline is earlier
 
-    def note(self, changes: Iterable[Change], now: float) -> None:
+    def on_commit(self, changes: Iterable[Change], now: float) -> None:
         """Follow the changes of an entry that was just applied."""
         for kind, old, new, _ in changes:
             if kind != "lock":
@@ -183,7 +183,7 @@ class LockTimers:
             else:
                 self._deadlines.pop(old.id, None)
 
-    def align(self, view: Reader, now: float) -> None:
+    def sync_with_store(self, view: Reader, now: float) -> None:
         """Give a whole ``ttl`` to the objects that came from a snapshot, whose age is unknown."""
         self._deadlines = {id: one for id, one in self._deadlines.items() if view.get("lock", id)}
         for lock in view.all("lock"):

@@ -1,4 +1,4 @@
-"""The search for objects by id, name or prefix, and lists of objects by filters.
+"""Finds objects by id, name or prefix, and lists objects by filters.
 
 A reference is an exact id, else an exact name (a node's hostname), else a unique prefix of an id;
 a prefix of a name is not enough. ``self`` names the node that was asked.
@@ -71,7 +71,7 @@ def list_objects(
         test = _FILTERS.get((kind, key)) or _FILTERS.get(("", key))
         if test is None:
             raise InvalidArgument(f"invalid filter '{key}' for {kind}s")
-        tests.append((test, _resolved(reader, kind, key, values, self_id)))
+        tests.append((test, _resolve_ids(reader, kind, key, values, self_id)))
     return [
         item
         for item in _candidates(reader, kind, wanted, self_id)
@@ -87,7 +87,7 @@ def _values(key: str, value: Any) -> list[Any]:
     return list(value)
 
 
-def _resolved(reader: Reader, kind: str, key: str, values: list[Any], self_id: str) -> list[Any]:
+def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id: str) -> list[Any]:
     """Return the ids of services and nodes that a filter of tasks names."""
     if kind == "task" and key in ("service", "node"):
         return [find(reader, key, str(value), self_id=self_id).id for value in values]

@@ -52,7 +52,7 @@ from pyswarm.model.session import (
     ToLeader,
 )
 from pyswarm.node import control
-from pyswarm.node.calls import Barrier, Calls, Done, HandOver, Leave
+from pyswarm.node.calls import Barrier, Done, Forwarder, HandOver, Leave
 from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
@@ -70,7 +70,7 @@ from pyswarm.node.inputs import (
     Stop,
     Wake,
 )
-from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, Removal, join_request
+from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, RemovalDetector, join_request
 from pyswarm.node.manager import Manager
 from pyswarm.node.messages import (
     AttachmentRequest,
@@ -94,14 +94,15 @@ NOT_A_MANAGER = (
     "Please run this command on a manager node or promote the current node to a manager."
 )
 
-NEVER_FOUNDED = "This node stopped before its swarm was created."
-FOUND_AGAIN = "initialise the swarm again in a new state directory"
+INIT_UNFINISHED = "This node stopped before its swarm was created."
+INIT_AGAIN_HINT = "initialise the swarm again in a new state directory"
 
 _address_of = lru_cache(maxsize=4096)(ManagerAddress)  # cached, because every message needs one
 
 
 class NodeMachine:
-    """A whole node; see the module's docstring. ``now`` is always the local monotonic clock."""
+    """A whole node, as described in the module's docstring. ``now`` is always the local monotonic
+    time."""
 
     def __init__(self, config: NodeConfig, now: float) -> None:
         self.config: NodeConfig = config
@@ -111,12 +112,12 @@ class NodeMachine:
         self._out = Outbox(config.identity.node_id)
         self._now = now
         self._wall_offset = 0.0
-        self._calls = Calls(self._out, self._rng.child("calls"))
+        self._forwarder = Forwarder(self._out, self._rng.child("calls"))
         self._managers = config.managers
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
-        self._removal = Removal()
-        self._leader_format = 0  # of the leader of the last session
+        self._removal = RemovalDetector()
+        self._leader_format = 0  # the format of the last session's leader
         self._former_member_ids: tuple[int, ...] = ()
         self.manager: Manager | None = None
         self.agent: Agent = Agent(
@@ -170,7 +171,7 @@ class NodeMachine:
         if type(input) is FromPeer:  # the most common input
             self._from_peer(input.identity, input.addr, input.message)
         else:
-            self._take(input)
+            self._handle_input(input)
         self._run()
         return self._out.take()
 
@@ -183,19 +184,19 @@ class NodeMachine:
             at = self.manager.wake_at()
             if first is None or at < first:
                 first = at
-        if self._calls.forwarded:
-            first = earlier(first, self._calls.wake_at())
+        if self._forwarder.forwarded:
+            first = earlier(first, self._forwarder.wake_at())
         if self._shutdown is not None and (due := self._shutdown.wake_at()) is not None:
             first = earlier(first, due)
         return first
 
-    def _take(self, input: NodeInput) -> None:
+    def _handle_input(self, input: NodeInput) -> None:
         match input:
             case Persisted() | SnapshotSaved() | KeysWrapped():
                 if self.manager is not None:
                     self.manager.on_disk_result(input)
             case Call():
-                self._call(input)
+                self._handle_call(input)
             case Wake(wall):
                 self._wall_offset = wall - self._now
                 self._seed_known_managers()
@@ -203,11 +204,11 @@ class NodeMachine:
                     self.manager.set_wall_clock(wall, self._now)
             case CallBatch(calls):
                 for call in calls:
-                    self._call(call)
+                    self._handle_call(call)
             case FromExecutor(event):
                 self._step_agent(event)
             case SessionBroken(addr, reason, untrusted):
-                self._calls.broken(addr)
+                self._forwarder.on_connection_lost(addr)
                 self._step_agent(SessionLost(addr, reason, untrusted))
             case PeersFound(managers, leader_addr):
                 if self.manager is not None:
@@ -218,12 +219,12 @@ class NodeMachine:
                 self._stop(keep_tasks=keep_tasks)
 
     def _run(self) -> None:
-        """Run all parts until none has work left, or a large batch of tasks calls for a pause."""
+        """Run all parts until none has work left. A large batch of tasks ends the step early."""
         now, out, manager = self._now, self._out, self.manager
         if manager is not None:
             manager.advance_time(now)
-        if self._calls.forwarded:
-            self._calls.expire(now)
+        if self._forwarder.forwarded:
+            self._forwarder.expire(now)
         if self._agent_deadline is not None and self._agent_deadline <= now:
             self._step_agent(Tick())
         made_progress = True
@@ -242,9 +243,9 @@ class NodeMachine:
             if manager.has_changed:
                 self._follow_leader(manager)
             if out.to_self and out.has_many_own_tasks():
-                break  # the decision took long, so the agent gets the tasks in the next step
+                break  # the decision was slow, so the agent gets its tasks in the next step
         if manager is not None and not manager.store.has_swarm:
-            self._check_founded(manager)
+            self._check_initialized(manager)
         if self._membership_may_have_changed:
             self._check_membership()
         if self._shutdown is not None and self._shutdown.is_over(self.manager, now):
@@ -274,14 +275,15 @@ class NodeMachine:
             case ForwardRequest(number, request):
                 self._serve_forwarded(identity, addr, number, request)
             case AttachmentRequest(number, wanted):
-                answer = self._calls.replier(identity.node_id, addr, number)
-                as_worker = attrs.evolve(identity, role=Role.WORKER)  # only for its own containers
+                answer = self._forwarder.replier(identity.node_id, addr, number)
+                # A node may only attach its own containers.
+                as_worker = attrs.evolve(identity, role=Role.WORKER)
                 self._submit(Request("", wanted, as_worker), answer, None)
             case StopNotice(number):
-                answer = self._calls.replier(identity.node_id, addr, number)
+                answer = self._forwarder.replier(identity.node_id, addr, number)
                 self._submit(stop_request(identity.node_id), answer, None)
             case ForwardReply(number, value, error):
-                self._calls.answered(identity.node_id, number, value, error)
+                self._forwarder.on_reply(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
                 body = LeaveNode(identity.node_id, force)
                 self._submit(Request(request_id, body, identity), _ignore_outcome, None)
@@ -306,19 +308,19 @@ class NodeMachine:
         may_rejoin = policy_in(self.config.description) and (node is None or node.should_be_manager)
         if may_rejoin and refusal.code != REMOVED_CODE:
             return False  # the leader admits an unknown replica again with its next session
-        return self._removal.refused(refusal, self.agent.session_id, self._now)
+        return self._removal.on_refused(refusal, self.agent.session_id, self._now)
 
     def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
         manager = self.manager
         if manager is not None:
             manager.receive(peer, message)
         if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
-            # The sender considers this node a Raft member, which this node does not know yet: ask
-            # that manager.
+            # The sender considers this node a Raft member, but this node does not know that yet, so
+            # its agent asks the sender.
             self._step_agent(ManagersKnown((peer,)))
 
     def _from_agent(self, identity: Identity, addr: str, message: ToLeader) -> None:
-        """Take a message of an agent's session; only the leader holds sessions."""
+        """Handle a message of an agent's session. Only the leader holds sessions."""
         leadership = self.manager.leadership if self.manager is not None else None
         if leadership is None or leadership.dispatcher is None:
             leader = self.manager.leader if self.manager is not None else None
@@ -340,7 +342,7 @@ class NodeMachine:
 
     def _from_leader(self, peer: ManagerAddress, message: object) -> None:
         if isinstance(message, (SessionOpened, SessionChanged)):
-            self._removal.known()
+            self._removal.on_accepted()
             self._note_managers(message.managers)
         if isinstance(message, SessionOpened):
             self._leader_format = message.leader_format
@@ -376,7 +378,7 @@ class NodeMachine:
 
     # -- requests ---------------------------------------------------------------------------
 
-    def _call(self, call: Call) -> None:
+    def _handle_call(self, call: Call) -> None:
         token = call.token
         if self._shutdown is not None:
             self._out.reply(token, error=Unavailable("this node is stopping"))
@@ -389,7 +391,7 @@ class NodeMachine:
             if isinstance(call.body, Request) and isinstance(call.body.body, SetAttachments):
                 leader = self.agent.manager if self.agent.session_id else None
                 done = partial(self._out.reply, token)
-                self._calls.forward(leader, call.body.body, done, self._now, call.deadline)
+                self._forwarder.forward(leader, call.body.body, done, self._now, call.deadline)
             else:
                 self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
         elif isinstance(call.body, Barrier):
@@ -402,11 +404,11 @@ class NodeMachine:
             raise AssertionError(f"not a call: {call.body!r}")
 
     def _submit(self, request: Request, done: Done, deadline: float | None) -> None:
-        """Give a request to the leader: this node, or another."""
+        """Submit a request to the leader, which may be this node."""
         try:
             control.check_caller(request.identity, request.body)
             control.check_request(request)
-            # On the leader, `submit` checks this.
+            # On the leader, `Leadership.submit` makes this check.
             if self.manager is not None and self.manager.leadership is None:
                 self.manager.check_format(request.body)
         except SwarmError as error:
@@ -427,22 +429,22 @@ class NodeMachine:
                 request = attrs.evolve(request, caller=None)
             if format < CALLS_FORMAT and request.call_id:
                 request = attrs.evolve(request, call_id="")
-            self._calls.forward(leader, request, done, self._now, deadline)
+            self._forwarder.forward(leader, request, done, self._now, deadline)
 
     def _serve_forwarded(
         self, identity: Identity, addr: str, number: int, request: Request
     ) -> None:
         """Serve a request that a follower forwards. Only managers may forward, and only once."""
-        answer = self._calls.replier(identity.node_id, addr, number)
+        answer = self._forwarder.replier(identity.node_id, addr, number)
         leadership = self.manager.leadership if self.manager is not None else None
         if identity.role is not Role.MANAGER:
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
-        elif self._calls.is_duplicate(identity.node_id, number):
+        elif self._forwarder.is_duplicate(identity.node_id, number):
             return
         elif leadership is None:
             answer(None, Unavailable("raft: this manager is not the leader"))
         elif not leadership.is_manager(identity.node_id):
-            # Its certificate is older than its demotion, or than the list of removed nodes.
+            # The sender was demoted or removed after its certificate was issued.
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
             answer(None, Unavailable(f"node {identity.node_id} is not a manager of this swarm"))
         else:
@@ -471,7 +473,7 @@ class NodeMachine:
                     self._out.observe("session.found", addr=addr)
                 case AgentStopped():
                     assert self._shutdown is not None
-                    self._shutdown.tasks_ended(self._now)
+                    self._shutdown.on_tasks_ended(self._now)
                 case _:
                     self._out.add(effect)
         self._agent_deadline, self._membership_may_have_changed = self.agent.wake_at(), True
@@ -491,7 +493,7 @@ class NodeMachine:
             return
         if leader is not None and leader != self._leader:
             self._leader = leader
-            self._calls.follow(leader.addr)
+            self._forwarder.on_leader_changed(leader.addr)
             known = tuple(self._known_managers()) or self._managers
             # The leader comes last, in case another manager had its address before.
             self._step_agent(ManagersKnown((*known, leader), leader.addr))
@@ -515,7 +517,7 @@ class NodeMachine:
             # A session may have reported newer managers, but the agent should try these too.
             self._step_agent(ManagersKnown(managers))
 
-    def _check_founded(self, manager: Manager) -> None:
+    def _check_initialized(self, manager: Manager) -> None:
         """Halt with an error if the first node of a swarm stopped before its swarm was on disk: no
         other node has the swarm, so this one would wait forever."""
         if self.config.bootstrap is not None:
@@ -523,7 +525,7 @@ class NodeMachine:
         others = any(one.node_id != self.node_id for one in self._managers)
         is_alone = not others and not manager.replica.configuration.members
         if manager.replica.is_leader_ready or is_alone:
-            self._halt("failed", FailedPrecondition(NEVER_FOUNDED, hint=FOUND_AGAIN))
+            self._halt("failed", FailedPrecondition(INIT_UNFINISHED, hint=INIT_AGAIN_HINT))
 
     def _check_membership(self) -> None:
         """Join or leave the Raft group, according to the leader's last session message."""
@@ -601,7 +603,7 @@ class NodeMachine:
         if manager is None:
             self._submit(stop_request(self.node_id), done, None)
         else:
-            self._calls.ask(manager, StopNotice, done, self._now)
+            self._forwarder.ask(manager, StopNotice, done, self._now)
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:
@@ -623,7 +625,7 @@ class NodeMachine:
             return
         if self.manager is not None:
             self.manager.close()
-        self._calls.close()
+        self._forwarder.close()
         self.halted = True
         self._out.add(Halted(reason, error))
 

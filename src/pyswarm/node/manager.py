@@ -259,10 +259,10 @@ class Manager:
                 assert error is not None
                 self._on_write_failed(error, is_final)
             case SnapshotSaved(index, _, error):
-                self.snapshots.saved(index, error, self._now)
+                self.snapshots.on_saved(index, error, self._now)
             case KeysWrapped(needs_snapshot):
                 if needs_snapshot:
-                    self.snapshots.need(self.replica.last_index)
+                    self.snapshots.require_at(self.replica.last_index)
 
     def _on_write_failed(self, error: str, is_final: bool) -> None:
         if not self.disk_error:
@@ -362,7 +362,7 @@ class Manager:
             self._apply_now(ready)
             return
         if ready.restore is not None:
-            self.snapshots.replaced(ready.restore.index)
+            self.snapshots.on_restore(ready.restore.index)
         self._unapplied.append(ready)
 
     def _apply_slice(self) -> None:
@@ -414,7 +414,7 @@ class Manager:
         else:
             commit = self.store.apply(entry.index, entry.data)
             self.out.add(Published(commit))
-        self._lock_timers.note(commit.changes, self._now)
+        self._lock_timers.on_commit(commit.changes, self._now)
 
     def expedite(self, node_id: str) -> None:
         """For a short time, send entries to a spare replica without batching, because a caller on

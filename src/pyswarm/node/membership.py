@@ -41,7 +41,8 @@ from pyswarm.raft import (
 from pyswarm.store import Change, Reader, Transaction
 
 LEFT_OUT_MESSAGE = "the swarm was recreated without this manager"
-"""The message of a manager that ``force_new_cluster`` left out, until it returns as a worker."""
+"""The status message of a manager that ``force_new_cluster`` left out, until it returns as a
+worker."""
 
 
 def member_context(node_id: str, addr: str) -> bytes:
@@ -61,7 +62,8 @@ def _parse_context(context: bytes) -> ManagerAddress:
 
 
 class RaftMembership:
-    """The leader's view of Raft members and desired roles: a cache over store and configuration."""
+    """The leader's view of the Raft members and the desired roles. It is a cache of data from the
+    store and the Raft configuration."""
 
     def __init__(self, view: Reader) -> None:
         self._wanted: dict[str, None] = {}
@@ -219,7 +221,7 @@ def check_demotion(view: Reader, body: object, replica: Replica) -> None:
         return
     node = view.node(body.node_id)
     if node is None or node.manager is None or not node.should_be_manager:
-        # a node that has left is removed from the group anyway, once that is safe for the quorum
+        # A node that has left is removed from the group anyway, once that is safe for the quorum.
         return
     member_id, configuration = node.manager.member_id, replica.configuration
     others = any(voter != member_id for voter in configuration.voters)

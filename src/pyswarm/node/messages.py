@@ -1,4 +1,5 @@
-"""The messages between nodes beside those of sessions: Raft, forwarded requests, joining.
+"""The messages between nodes, other than those of sessions: Raft messages, forwarded requests and
+joins.
 
 The transport authenticates the sender, so messages do not carry its identity; a forwarded request
 carries that of the original caller.
@@ -84,8 +85,8 @@ class JoinRequest:
 class JoinReply:
     """The new node's identity, or a ``SwarmError`` in ``error``.
 
-    Over TLS the reply has a certificate (``chain``) and the ``root`` to trust; during a rotation
-    also the ``coming`` root. ``as_of`` is that of ``Trust``.
+    Over TLS the reply has a certificate (``chain``) and the ``root`` to trust. During a rotation,
+    ``coming`` is the next root. ``as_of`` is the field of the same name in ``Trust``.
     """
 
     request_id: str

@@ -50,20 +50,20 @@ def create_network(tx: Transaction, request: CreateNetwork, context: Context) ->
         raise AlreadyExists(f"network with name {spec.name} already exists")
     if spec.ingress:
         _check_ingress(tx, spec, context)
-    return _created(tx, spec, context)
+    return _create(tx, spec, context)
 
 
 def create_predefined(tx: Transaction, context: Context) -> None:
     """Create every swarm's networks: ``ingress``, and the node-local ``bridge`` and ``host``."""
     if tx.by_name("network", INGRESS) is None:
-        _created(tx, NetworkSpec(name=INGRESS, ingress=True), context)
+        _create(tx, NetworkSpec(name=INGRESS, ingress=True), context)
     for name in PREDEFINED:
         if tx.by_name("network", name) is None:
             spec = NetworkSpec(name=name, driver=name, labels={PREDEFINED_LABEL: "true"})
-            _created(tx, spec, context)
+            _create(tx, spec, context)
 
 
-def _created(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
+def _create(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
     network = Network(id=free_id(tx, "network", context.rng), spec=spec)
     written: Network = tx.create(
         context.leases.allocate(tx, network), Reason("create-network", (spec.name,))

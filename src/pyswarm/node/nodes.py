@@ -49,7 +49,7 @@ OUTAGE_PERIODS = 6
 """The heartbeat periods for which a node keeps its tasks during an outage of its executor: by
 default 30 s, in which an engine can restart."""
 
-REPORTED = {state: Reason("status", (str(state),)) for state in TaskState}
+STATUS_REASONS = {state: Reason("status", (str(state),)) for state in TaskState}
 """The reason for each state's changes, created only once because agents report thousands of
 statuses."""
 
@@ -129,7 +129,7 @@ def remove_node(tx: Transaction, request: RemoveNode, context: Context) -> None:
             f"node {node.id} is not down and can't be removed",
             hint="let it leave the swarm first, or force its removal",
         )
-    _forget(tx, node)
+    _delete_node(tx, node)
 
 
 def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
@@ -151,7 +151,7 @@ def drop_replica(tx: Transaction, node: Node) -> None:
     tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
 
 
-def _forget(tx: Transaction, node: Node) -> None:
+def _delete_node(tx: Transaction, node: Node) -> None:
     orphan_tasks(tx, node.id, is_removed=True)
     swarm = tx.swarm
     expiry = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
@@ -227,7 +227,7 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
         running_at = tx.now
     tx.change(
         task,
-        REPORTED[status.state],
+        STATUS_REASONS[status.state],
         state=status.state,
         message=status.message,
         err=status.err,

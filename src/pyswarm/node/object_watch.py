@@ -67,7 +67,8 @@ class ObjectCursor:
     def take(self, store: Store, epoch: int = 0) -> list[Update]:
         """Return the next updates, or none if there are none yet.
 
-        The first ``store`` must be up to date. A later one may be another, as after a snapshot.
+        The first ``store`` must be up to date. A later call may pass a different store, for example
+        after a snapshot was installed.
         """
         if self._watch is None:
             return self._start(store, epoch) if store.has_swarm else []

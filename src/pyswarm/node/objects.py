@@ -88,20 +88,22 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     if (existing := find_object(tx, kind, name)) is not None:
         hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
         raise AlreadyExists(f"{kind} {name} already exists", hint=hint)
-    spec = _checked(ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels))
+    spec = _checked_spec(
+        ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels)
+    )
     made = Resource(free_id(tx, "resource", context.rng), spec, generation=1)
     return tx.create(made, Reason("create-object", (spec.name,)))
 
 
 def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:
     """Replace the spec and labels of an object. An update that changes nothing writes nothing."""
-    current = _expected(tx, request.id, request.generation)
+    current = _get_at_generation(tx, request.id, request.generation)
     if current.pending_delete:
         raise FailedPrecondition(
             f"{current.spec.kind} {object_name(current)} is being removed",
             hint="wait for its finalizer, then create it again",
         )
-    spec = _checked(
+    spec = _checked_spec(
         replace(current.spec, payload=request.payload, labels=request.labels), current.spec
     )
     if spec == current.spec:
@@ -112,7 +114,7 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
 
 def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> None:
     """Remove an object, or mark it for its finalizer."""
-    current = _expected(tx, request.id, request.generation)
+    current = _get_at_generation(tx, request.id, request.generation)
     discard(tx, current, Reason("remove-object", (current.spec.name,)), force=request.force)
 
 
@@ -169,14 +171,14 @@ def _register(tx: Transaction, kind: str, context: Context) -> Extension:
     return extension
 
 
-def _checked(spec: ResourceSpec, stored: ResourceSpec | None = None) -> ResourceSpec:
+def _checked_spec(spec: ResourceSpec, stored: ResourceSpec | None = None) -> ResourceSpec:
     OBJECT_BYTES.check(len(spec.payload))
     if spec.labels:
         check_spec(spec, stored)
     return spec
 
 
-def _expected(tx: Transaction, id: str, generation: int) -> Resource:
+def _get_at_generation(tx: Transaction, id: str, generation: int) -> Resource:
     """Return an object if it has this generation; 0 accepts any."""
     current: Resource | None = tx.get("resource", id)
     if current is None:

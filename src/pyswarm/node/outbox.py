@@ -10,7 +10,8 @@ from pyswarm.model.session import Assignments
 from pyswarm.node.effects import Observed, Reply, SendTo
 
 TASKS_PER_STEP = 256
-"""The leader assigns more tasks than this to its own node in a separate step."""
+"""If the leader assigns more tasks than this to its own node, its agent gets them in a separate
+step."""
 
 
 class Outbox:

@@ -88,12 +88,12 @@ def _update(
     if request.name and request.name != spec.name:
         if found.version != request.version:
             raise OutOfSequence("update out of sequence")
-        return _renamed(tx, kind, changed, request.name, because)
+        return _swap_names(tx, kind, changed, request.name, because)
     written: Secret | Config = tx.update(changed, because, expect=request.version)
     return written
 
 
-def _renamed(
+def _swap_names(
     tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Reason
 ) -> Secret | Config:
     """Give ``version`` the name that it is a version of; the current holder of that name gets the

@@ -71,7 +71,8 @@ def without_plugin(view: Reader, name: str) -> tuple[str, ...]:
 
 
 def scheduler_for(view: Reader, own: Collection[str], make: MakeScheduler) -> MakeScheduler:
-    """Return ``make``, or one whose schedulers place nothing if a plug-in of theirs is missing."""
+    """Return the scheduler factory ``make``. If a scheduling plug-in is missing, return a factory
+    whose schedulers place nothing."""
     missing = missing_plugins(view, own, FILTER, STRATEGY)
     return partial(Scheduler, filters=(_MissingPlugins(missing),)) if missing else make
 

@@ -75,7 +75,7 @@ class Preview:
                 made = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
                 reconcilers.add(made, rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
-        self._context = attrs.evolve(Context.beside(reconcilers, rng), admission=admission)
+        self._context = attrs.evolve(Context.for_reconcilers(reconcilers, rng), admission=admission)
         self._delaying = [one for one in reconcilers if isinstance(one, Updates | Restarts)]
         placer = next(one for one in reconcilers if isinstance(one, Placer))
         self.scheduler: Scheduler = placer.scheduler
@@ -96,7 +96,7 @@ class Preview:
         return [id for changed_kind, id in self.decisions if changed_kind == kind]
 
     def unplaced(self) -> list[Task]:
-        """Return the tasks that wait for a place, oldest first."""
+        """Return the unplaced tasks, oldest first."""
         tasks = [t for t in map(self.store.task, self._unplaced) if t and is_unplaced(t)]
         self._unplaced = {task.id: None for task in tasks}
         return tasks
@@ -136,7 +136,7 @@ class Preview:
                     self._unplaced[new.id] = None
         self._now += TURN_S
 
-    def settling(self) -> Iterator[None]:
+    def settle_in_steps(self) -> Iterator[None]:
         """Run turns until nothing changes any more, and yield before each one."""
         turns = tasks = 0
         while (due_at := self._due_at()) is not None:
@@ -150,7 +150,7 @@ class Preview:
     def settle(self, action: Action | None = None) -> None:
         """Run ``action`` and all its consequences."""
         self.turn(action)
-        for _ in self.settling():
+        for _ in self.settle_in_steps():
             pass
 
     # One event at a time
@@ -220,7 +220,7 @@ class Preview:
         ]
 
     def waiting(self, tasks: Iterable[Task]) -> list[Task]:
-        """Return those of ``tasks`` that have no place, as pending tasks with their reason. This
+        """Return the unplaced tasks among ``tasks``, as pending tasks with their reason. This
         includes tasks that wait for an address or a port, which the scheduler has never seen."""
         found = []
         reasons: dict[str, str] = {}

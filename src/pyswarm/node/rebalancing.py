@@ -21,10 +21,10 @@ from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.scheduler.rebalance import Move, rebalance
 from pyswarm.store import Reader, Transaction
 
-MOVES_MAX = 1000  # the most moves in one request: each is one change of its turn
+MOVES_MAX = 1000  # the maximum number of moves in one request; each is one change in its turn
 
 
-def better_places(
+def plan_moves(
     view: Reader,
     services: Sequence[str] = (),
     max_moves: int | None = None,

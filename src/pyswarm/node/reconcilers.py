@@ -1,4 +1,5 @@
-"""The leader's reconcilers: which ones run in a turn, in which order, and when the next one is due.
+"""Runs the leader's reconcilers: decides which of them run in a turn, in which order, and when the
+next one is due.
 
 A reconciler runs after changes of the kinds that it watches, and when its own deadline has passed.
 Its next deadline only changes when it runs. Objects that are set aside (see
@@ -32,7 +33,7 @@ SLICE_CHANGES = 512
 decision pauses, so that the node can handle other inputs."""
 
 
-class Reconciling(Protocol):
+class TurnReconciler(Protocol):
     """A reconciler as the turn sees it. If it has an attribute ``watches``, a frozen set of kinds,
     it does not run if only objects of other kinds changed. If it has a static method
     ``must_see(obj)``, the objects that this selects are not hidden when they are set aside."""
@@ -44,7 +45,7 @@ class Reconciling(Protocol):
 
 @attrs.define
 class _Member:
-    reconciler: Reconciling
+    reconciler: TurnReconciler
     rng: Rng
     watches: frozenset[str]
     due_at: float | None = None
@@ -61,24 +62,24 @@ def concerns_reconcilers(changes: Iterable[Change]) -> bool:
 
 
 class Reconcilers:
-    """Reconcilers in the order of a round, each with its random numbers."""
+    """The reconcilers in the order of a round, each with its own random number generator."""
 
     def __init__(
-        self, members: Iterable[tuple[Reconciling, Rng]] = (), *, set_aside: Collection[str] = ()
+        self, members: Iterable[tuple[TurnReconciler, Rng]] = (), *, set_aside: Collection[str] = ()
     ) -> None:
         self._set_aside = set_aside
         self._members: list[_Member] = []
-        self._asked: dict[int, _Member] = {}
+        self._stale_deadlines: dict[int, _Member] = {}
         """The reconcilers that have run since :meth:`wake_at` was last called, by position; their
         deadlines may have changed."""
         self._due_at: float | None = None
         for reconciler, rng in members:
             self.add(reconciler, rng)
 
-    def add(self, reconciler: Reconciling, rng: Rng) -> None:
+    def add(self, reconciler: TurnReconciler, rng: Rng) -> None:
         """Add a reconciler at the end of the round."""
         member = _Member(reconciler, rng, getattr(reconciler, "watches", WATCHED))
-        self._asked[len(self._members)] = member
+        self._stale_deadlines[len(self._members)] = member
         self._members.append(member)
 
     def view_for(self, cls: type, store: Store, now: float) -> Reader:
@@ -111,7 +112,7 @@ class Reconcilers:
         member.reconciler.reconcile(tx, changed, now, member.rng)
         tx.hides = None
 
-    def __iter__(self) -> Iterator[Reconciling]:
+    def __iter__(self) -> Iterator[TurnReconciler]:
         return iter([member.reconciler for member in self._members])
 
     def __len__(self) -> int:
@@ -120,10 +121,10 @@ class Reconcilers:
     def wake_at(self) -> float | None:
         """Return the cluster time of the first deadline; 0.0 if work is left that did not fit into
         a turn."""
-        if self._asked:
-            for member in self._asked.values():
+        if self._stale_deadlines:
+            for member in self._stale_deadlines.values():
                 member.due_at = member.reconciler.wake_at()
-            self._asked.clear()
+            self._stale_deadlines.clear()
             times = [one.due_at for one in self._members if one.due_at is not None]
             self._due_at = min(times, default=None)
         return self._due_at
@@ -163,7 +164,7 @@ class Reconcilers:
                     is_due and member.due_at is not None and member.due_at <= now
                 ):
                     self._reconcile(member, tx, changed, now)
-                    self._asked[place] = member
+                    self._stale_deadlines[place] = member
                     mark = tx.mark()
                     if mark - since >= SLICE_CHANGES:
                         yield

@@ -44,7 +44,7 @@ from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.node.batch import with_ids
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
-from pyswarm.node.stack_record import forget_without_services
+from pyswarm.node.stack_record import delete_unused_undo_plan
 from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.autoscale import REASON_MAX, scaled
@@ -341,8 +341,8 @@ def remove_service(tx: Transaction, request: RemoveService, context: Context) ->
     service: Service = tx.need("service", request.service_id)
     tx.delete("service", request.service_id, Reason("remove-service"))
     stack = service.spec.labels.get(NAMESPACE)
-    if stack and context.later is None:  # otherwise at the end of the request
-        forget_without_services(tx, stack, context.rng)
+    if stack and context.deferred_port_checks is None:  # otherwise at the end of the request
+        delete_unused_undo_plan(tx, stack, context.rng)
 
 
 def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
@@ -423,7 +423,8 @@ def _is_job(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, (ReplicatedJob, GlobalJob))
 
 
-FORMS_FORMAT = 2  # the format that introduced the constraint forms that Docker Swarm lacks
+# The format that introduced the constraint forms that Docker Swarm lacks.
+CONSTRAINT_FORMS_FORMAT = 2
 
 
 def check_constraints(view: Reader, spec: ServiceSpec) -> None:
@@ -439,7 +440,7 @@ def check_constraints(view: Reader, spec: ServiceSpec) -> None:
         constraint = Constraint.parse(text)
         if constraint.is_swarms:
             continue
-        if view.has_swarm and view.swarm.format < FORMS_FORMAT:
+        if view.has_swarm and view.swarm.format < CONSTRAINT_FORMS_FORMAT:
             raise FailedPrecondition(
                 f"constraint {text!r} is not known to all managers of this swarm yet",
                 hint="upgrade the managers that run an older version of pyswarm, or demote them",
@@ -457,5 +458,5 @@ def placement_format(*specs: ServiceSpec | None) -> int:
     for spec in specs:
         for text in spec.task.placement.constraints if spec is not None else ():
             if not Constraint.parse(text).is_swarms:
-                return FORMS_FORMAT
+                return CONSTRAINT_FORMS_FORMAT
     return 1

@@ -1,4 +1,4 @@
-"""The requests about the swarm itself: its settings, tokens and keys."""
+"""The handler of requests that change the swarm's settings, tokens and keys."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.name != swarm.spec.name:
         raise InvalidArgument("modification of cluster name is not allowed")
     validate_swarm_spec(spec)
-    asks = spec.ca.signing_ca_cert or spec.ca.signing_ca_key
-    if asks or (spec.ca.force_rotate != swarm.spec.ca.force_rotate and request.root_ca is None):
+    has_new_root = spec.ca.signing_ca_cert or spec.ca.signing_ca_key
+    if has_new_root or (
+        spec.ca.force_rotate != swarm.spec.ca.force_rotate and request.root_ca is None
+    ):
         raise InvalidArgument(
             "a new root comes with the request that asks for it, and does not stay in the settings",
             hint="cluster.rotate_ca()",

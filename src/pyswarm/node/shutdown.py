@@ -1,4 +1,4 @@
-"""What a node does for its swarm when it stops cleanly, while its tasks end.
+"""The steps that a node takes for its swarm while it stops cleanly and its tasks end.
 
 1. It announces that it stops. The leader sets it *disconnected*, so that it gets no new tasks.
 2. A leader then transfers the leadership to a voter that is not stopping.
@@ -54,7 +54,7 @@ class Shutdown:
         self._tasks_ended_at = inf
         self._deadline = inf
 
-    def tasks_ended(self, now: float) -> None:
+    def on_tasks_ended(self, now: float) -> None:
         """Record that the node's tasks have ended. The deadline counts from this time."""
         self._tasks_ended_at = now
 
@@ -68,16 +68,16 @@ class Shutdown:
         elif not self._unanswered and now >= self._retry_at:
             self._retry_at = inf
             if manager is None:
-                self._ask(self._rounds.pop(0) if self._rounds else ())
+                self._send_announcement(self._rounds.pop(0) if self._rounds else ())
             elif not _is_only_member(manager):
-                self._ask((None,))
+                self._send_announcement((None,))
 
-    def _ask(self, managers: Sequence[ManagerAddress | None]) -> None:
+    def _send_announcement(self, managers: Sequence[ManagerAddress | None]) -> None:
         self._unanswered = len(managers)
         for manager in managers:
-            self._announce(manager, self._answered)
+            self._announce(manager, self._on_reply)
 
-    def _answered(self, _: object, error: SwarmError | None) -> None:
+    def _on_reply(self, _: object, error: SwarmError | None) -> None:
         self._unanswered -= 1
         self._is_announced |= error is None
         if not self._is_announced and not self._unanswered:

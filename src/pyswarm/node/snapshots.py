@@ -26,7 +26,7 @@ LOG_BYTES_MAX = 24 * 1024 * 1024
 """A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
 last snapshot was larger, its size applies instead, so that snapshots cost no more than the log."""
 
-# the most bytes of entries before a snapshot that are kept for slow followers
+# The maximum size of the entries before a snapshot that are kept for slow followers.
 KEPT_BYTES_MAX = 8 * 1024 * 1024
 
 SAVE_RETRY_S = 10.0  # the pause after a snapshot that could not be saved (a full disk)
@@ -88,9 +88,9 @@ class Snapshots:
         self._not_before = float("-inf")
         self._checked_index = -1
         self._keep_entries = 0
-        self._size = 0  # of the last snapshot that this member took
+        self._size = 0  # the size of the last snapshot that this member took
 
-    def need(self, index: int) -> None:
+    def require_at(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
         self._needed = max(index, self._needed or 0)
         self._checked_index = -1
@@ -125,7 +125,7 @@ class Snapshots:
         is_large = self._replica.log_size(self.index, applied) > max(LOG_BYTES_MAX, self._size)
         return is_large or applied >= self.index + interval
 
-    def saved(self, index: int, error: str | None, now: float) -> None:
+    def on_saved(self, index: int, error: str | None, now: float) -> None:
         """Handle the result of saving the snapshot at ``index``. ``error`` is None on success."""
         snapshot = self._saving
         if snapshot is None or snapshot.index != index:
@@ -145,7 +145,7 @@ class Snapshots:
         self.count += 1
         self._out.observe("log.compacted", index=index, size_bytes=snapshot.size)
 
-    def replaced(self, index: int) -> None:
+    def on_restore(self, index: int) -> None:
         """Note that the leader's snapshot at ``index`` replaces the whole store."""
         self._taker = self._saving = None
         self.is_taking = False

@@ -175,8 +175,8 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
         action,
         tuple(fields),
         starts=tuple([one.node for one in found.placement.assignments if one.service == name]),
-        stops=tuple([_where(store, task) for task in stopped]),
-        later=tuple([_where(store, task) for task in later]),
+        stops=tuple([_node_name(store, task) for task in stopped]),
+        later=tuple([_node_name(store, task) for task in later]),
         waits=tuple([one.reason for one in found.unmet if one.service == name]),
     )
 
@@ -188,7 +188,7 @@ def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
     return [one for one in found if not (is_new_image and one.field == f"labels {IMAGE}")]
 
 
-def _where(store: Reader, task: Task) -> str:
+def _node_name(store: Reader, task: Task) -> str:
     node = store.node(task.node_id)
     return node.hostname or node.id if node is not None else "no node yet"
 

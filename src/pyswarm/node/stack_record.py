@@ -52,7 +52,7 @@ def remember(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> 
         tx.update(replace(record, spec=spec), because)
 
 
-def forget_without_services(tx: Transaction, stack: str, rng: Rng) -> None:
+def delete_unused_undo_plan(tx: Transaction, stack: str, rng: Rng) -> None:
     """Delete the record of a stack that has no service any more."""
     if tx.by_name("resource", f"{KIND}.{stack}") is None:
         return

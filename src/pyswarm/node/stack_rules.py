@@ -1,4 +1,5 @@
-"""A swarm's rules for stacks, which find all mistakes of a file before a request is sent."""
+"""The swarm's validation rules in a form for stack files, so that all mistakes in a file are found
+before a request is sent."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ from pyswarm.secretstore import check_name, check_payload_size
 from pyswarm.templating import check_container, check_payload
 
 
-def _service(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
+def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
     """Yield the rules that the spec breaks. Names stand in for the ids of secrets and configs,
     which it does not have yet."""
     task = with_references(spec.task, lambda one: renamed(one, named(one).name, named(one).name))
@@ -34,4 +35,4 @@ def check_content(kind: Any, spec: Any, payload: bytes | None) -> None:
         raise InvalidArgument(f"{kind} {spec.name} needs a payload, or a driver")
 
 
-RULES = Rules(Constraint.parse, _service, check_content)
+RULES = Rules(Constraint.parse, _service_errors, check_content)

@@ -34,7 +34,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.node.stack_record import UndoPlan, undo_plan
-from pyswarm.node.stacks import id_or_name, is_equivalent_spec, stack_name, used_by
+from pyswarm.node.stacks import id_or_name, ids_in_use, is_equivalent_spec, stack_name
 from pyswarm.secretstore import version_of
 from pyswarm.store import Reader
 
@@ -49,7 +49,7 @@ REMOVALS: dict[type, Any] = {
 # -- recording the steps
 
 
-def inverse(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
+def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     """Return the steps that undo ``steps``, which have not been applied to ``view`` yet. Changes of
     labels are not undone, and removed old versions of secrets and configs are not restored."""
     steps = tuple(steps)
@@ -58,7 +58,7 @@ def inverse(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
         back
         for step in steps
         if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_superseded(view, step, gone))
-        for back in _inverse(view, step)
+        for back in _inverse_step(view, step)
     )
 
 
@@ -74,7 +74,7 @@ def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[st
     )
 
 
-def _inverse(view: Reader, step: Step) -> Iterator[Step]:
+def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
     if isinstance(step, CreateService):
         yield RemoveService(step.spec.name)
     elif isinstance(step, UpdateService):
@@ -107,15 +107,15 @@ def _with_network_names(view: Reader, spec: ServiceSpec) -> ServiceSpec:
 # -- rolling back
 
 
-def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
+def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Together:
     """Return the request that undoes the last change of a stack. A second rollback redoes the
     change. Raises ``FailedPrecondition`` if there is nothing to undo.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
     one by one, so only a record tells which of them belong together."""
     services = [one for one in view.services() if stack_name(one) == stack]
-    way = undo_plan(view, stack)
-    changed = _changed_since(services, way)
+    plan = undo_plan(view, stack)
+    changed = _changed_since(services, plan)
     if len(changed) > 1 and not is_own:
         names = ", ".join(one.spec.name for one in changed)
         raise FailedPrecondition(
@@ -128,12 +128,12 @@ def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
         for one in changed
         if one.spec_written == last
     )
-    if steps or way is None:
+    if steps or plan is None:
         request = Together(steps)
     else:
-        steps = steps_back(view, way)
-        request = Together(steps, stack, inverse(view, steps))
-    if way is not None and not steps:
+        steps = rollback_steps(view, plan)
+        request = Together(steps, stack, inverse_steps(view, steps))
+    if plan is not None and not steps:
         raise FailedPrecondition(f"stack {stack} has already been rolled back")
     removed = [one for one in steps if isinstance(one, RemoveService)]
     is_whole = len(removed) == len(services)
@@ -145,11 +145,11 @@ def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
     return request
 
 
-def rest_of(view: Reader, request: Together) -> Together:
+def remaining_network_removals(view: Reader, request: Together) -> Together:
     """Return the request that removes the networks which ``request`` could not remove, because
     tasks of the removed services still used them."""
     specs = [one.spec for one in request.back if isinstance(one, CreateService)]
-    used = used_by(view, ())
+    used = ids_in_use(view, ())
     found = {
         one.target: view.by_name("network", one.target) for s in specs for one in s.task.networks
     }
@@ -158,16 +158,16 @@ def rest_of(view: Reader, request: Together) -> Together:
         for network in found.values()
         if network and stack_name(network) == request.stack and network.id not in used
     )
-    return Together(steps, request.stack, (*inverse(view, steps), *request.back))
+    return Together(steps, request.stack, (*inverse_steps(view, steps), *request.back))
 
 
-def _changed_since(services: Iterable[Service], way: UndoPlan | None) -> list[Service]:
+def _changed_since(services: Iterable[Service], plan: UndoPlan | None) -> list[Service]:
     """Return the services that were changed after the recorded deployment. The docker CLI writes
     every service of its file, changed or not."""
-    since = way.version if way is not None else 0
+    since = plan.version if plan is not None else 0
     before = {
         one.service_id: one.spec
-        for one in (way.steps if way is not None else ())
+        for one in (plan.steps if plan is not None else ())
         if isinstance(one, UpdateService)
     }
     return [
@@ -198,13 +198,13 @@ def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
     return service.spec == attrs.evolve(before, task=task)
 
 
-def steps_back(view: Reader, way: UndoPlan) -> tuple[Step, ...]:
+def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
     """Return the steps of a rollback in a valid order, without those that would change nothing."""
-    made = [one for one in way.steps if one.__class__ in REMOVALS and not _exists(view, one)]
-    services = [change for one in way.steps for change in _service_step(view, one)]
+    made = [one for one in plan.steps if one.__class__ in REMOVALS and not _exists(view, one)]
+    services = [change for one in plan.steps for change in _service_step(view, one)]
     steps: list[Step] = [*made, *services]
-    used = used_by(view, steps)
-    for one in way.steps:
+    used = ids_in_use(view, steps)
+    for one in plan.steps:
         if isinstance(one, RemoveNetwork | RemoveSecret | RemoveConfig):
             found = view.by_name(KINDS[one.__class__], one.id)
             if found is not None and found.id not in used:

@@ -75,9 +75,9 @@ class DeployedStack(Serializable):
         return self.name
 
 
-def stack_name(thing: Any) -> str:
+def stack_name(obj: Any) -> str:
     """Return the name of the stack that an object belongs to, or ""."""
-    return str(thing.spec.labels.get(NAMESPACE, ""))
+    return str(obj.spec.labels.get(NAMESPACE, ""))
 
 
 def deployed_stacks(view: Reader) -> list[DeployedStack]:
@@ -114,11 +114,11 @@ class ChosenVersion:
     """The payload of a new version; None if a driver provides it."""
 
 
-def versions(view: Reader, kind: Kind, name: str, taken: Iterable[str]) -> list[Payload]:
+def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> list[Payload]:
     """Return the object with this name and its later versions, latest first. Versions whose names
-    belong to other entries of the file (``taken``) are left out."""
+    belong to other entries of the file (``reserved_names``) are left out."""
     base, first = version_of(name)
-    others = {one.lower() for one in taken} - {name.lower()}
+    others = {one.lower() for one in reserved_names} - {name.lower()}
     numbers = {}
     for obj in view.all(kind):
         found, number = version_of(obj.spec.name)
@@ -128,16 +128,16 @@ def versions(view: Reader, kind: Kind, name: str, taken: Iterable[str]) -> list[
     return [numbers[number] for number in sorted(numbers, reverse=True)]
 
 
-def next_name(view: Reader, kind: Kind, name: str, taken: Iterable[str]) -> str:
+def next_name(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> str:
     """Return the name of a new version, with the next number; ``name`` itself if there is no
     version yet."""
-    taken = [*taken]
-    present = versions(view, kind, name, taken)
+    reserved_names = [*reserved_names]
+    present = versions(view, kind, name, reserved_names)
     if not present:
         return name
     base, _ = version_of(name)
     number = max(version_of(one.spec.name)[1] for one in present)
-    used = {one.lower() for one in taken}
+    used = {one.lower() for one in reserved_names}
     name = f"{base}_v{number + 1}"
     while view.by_name(kind, name) is not None or name.lower() in used:
         number += 1
@@ -148,7 +148,7 @@ def next_name(view: Reader, kind: Kind, name: str, taken: Iterable[str]) -> str:
 # -- the steps of a deployment
 
 
-def steps_to(
+def deployment_steps(
     view: Reader,
     stack: Stack,
     services: Mapping[str, ServiceSpec],
@@ -177,7 +177,7 @@ def steps_to(
     return (*steps, *_cleanup_steps(view, stack, steps, chosen, prune=prune))
 
 
-def kept_networks(view: Reader, stack: Stack) -> Iterator[tuple[str, Difference]]:
+def unapplied_network_changes(view: Reader, stack: Stack) -> Iterator[tuple[str, Difference]]:
     """Yield the settings in which the files' networks differ from the swarm's, each with the
     network's name. They are not applied, because networks cannot be changed."""
     for name, wanted in stack.networks.items():
@@ -204,7 +204,7 @@ def _service_steps(
             yield UpdateService(current.id, current.version, wanted)
 
 
-def keeping_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+def with_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     """Return a whole new spec with the service's count of forced updates, unless it sets one.
 
     The count is part of the task spec, so resetting it would replace every task.
@@ -274,7 +274,7 @@ def _cleanup_steps(
             candidates.append((network.id, RemoveNetwork(network.id)))
     if not candidates:
         return
-    used = used_by(view, steps)
+    used = ids_in_use(view, steps)
     if not any(isinstance(step, SERVICE_STEPS) for step in steps):
         used |= _needed_for_rollback(view, stack.name)
     for id, step in candidates:
@@ -287,10 +287,10 @@ def _needed_for_rollback(view: Reader, stack: str) -> set[str]:
     plan = undo_plan(view, stack)
     steps = plan.steps if plan is not None else ()
     specs = [one.spec for one in steps if isinstance(one, UpdateService) and one.spec is not None]
-    return {one for spec in specs for one in named_by(spec.task)}
+    return {one for spec in specs for one in referenced_ids(spec.task)}
 
 
-def used_by(view: Reader, steps: Iterable[Step]) -> set[str]:
+def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
     """Return the ids of the networks, secrets and configs that are in use after ``steps``: by
     services (in their new, present or previous spec) and by tasks that still run. (Tasks of a
     removed service need only their networks.)
@@ -304,17 +304,17 @@ def used_by(view: Reader, steps: Iterable[Step]) -> set[str]:
             specs += [one for one in (new, service.spec) if one is not None]
         elif service.id not in gone:
             specs += [one for one in (service.spec, service.previous_spec) if one is not None]
-    used = {one for spec in specs for one in named_by(spec.task)}
+    used = {one for spec in specs for one in referenced_ids(spec.task)}
     for task in view.tasks():
         if is_wanted(task) and not has_ended(task):
             if task.service_id in gone:
                 used.update(network.target for network in task.spec.networks)
             else:
-                used.update(named_by(task.spec))
+                used.update(referenced_ids(task.spec))
     return used
 
 
-def named_by(spec: TaskSpec) -> Iterator[str]:
+def referenced_ids(spec: TaskSpec) -> Iterator[str]:
     """Yield the ids of the networks, secrets and configs of a task's spec."""
     yield from (network.target for network in spec.networks)
     yield from (named(one).id for one in references(spec))

@@ -14,18 +14,18 @@ from pyswarm.raft import Replica
 from pyswarm.store import Store
 
 RETRY_S = 10.0
-"""The pause after a failed handover. Each attempt holds up requests for an election timeout."""
+"""The pause after a failed handover. Each attempt delays requests for an election timeout."""
 
-_ADMITTED = (requests.CreateService, requests.UpdateService, requests.Together)
+_NEEDS_ADMISSION = (requests.CreateService, requests.UpdateService, requests.Together)
 
 
 class Succession:
     """Tracks the plug-ins that this leader lacks, and looks for a manager that has them."""
 
     def __init__(self, config: NodeConfig, replica: Replica, store: Store, out: Outbox) -> None:
-        self._own = config.plugins
+        self._own_plugins = config.plugins
         self._replica, self._store, self._out = replica, store, out
-        self._began = store.version
+        self._start_version = store.version
         self._recorded = store.swarm.plugins if store.has_swarm else ()
         self._retry_at = float("-inf")
         self.missing: tuple[str, ...] = ()
@@ -37,7 +37,7 @@ class Succession:
         if removed := [name for name in self._recorded if name not in recorded]:
             self._out.observe("plugins.removed", "warning", plugins=",".join(removed))
         self._recorded, before = recorded, self.missing
-        self.missing = missing_plugins(self._store, self._own)
+        self.missing = missing_plugins(self._store, self._own_plugins)
         if self.missing and self.missing != before:
             self._out.observe("plugins.missing", "error", plugins=",".join(self.missing))
         return self.missing != before
@@ -46,19 +46,19 @@ class Succession:
         """Raise ``Unavailable``, which callers retry, if ``body`` should wait for a new leader that
         can admit it."""
         lacking = [name for name in self.missing if name.startswith(ADMISSION)]
-        if lacking and isinstance(body, _ADMITTED) and self._candidates():
+        if lacking and isinstance(body, _NEEDS_ADMISSION) and self._candidates():
             raise Unavailable(
                 f"the leader lacks {lacking[0]}, and is handing over to another manager",
                 outcome="not_applied",
             )
 
     def hand_over(self, now: float) -> None:
-        """Start a leadership transfer, if a suitable manager is there."""
+        """Start a leadership transfer, if a suitable manager is available."""
         if now < self._retry_at:
             return
         for member_id, node in self._candidates():
             # Only a report to this leader is certain to describe the manager's current process.
-            if node.state is NodeState.READY and node.version > self._began:
+            if node.state is NodeState.READY and node.version > self._start_version:
                 self._retry_at = now + RETRY_S
                 with suppress(SwarmError):
                     self._replica.transfer_leadership(member_id)

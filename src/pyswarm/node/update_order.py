@@ -1,4 +1,4 @@
-"""The check for updates whose order would keep them from ever finishing.
+"""Detects updates whose order would keep them from ever finishing.
 
 With start-first, a slot's new task runs beside the old one until that stops. If both publish the
 same fixed port on the host, the new task needs a node without an old one. Without such a node the

@@ -26,7 +26,7 @@ from pyswarm.model import Node, NodeState
 from pyswarm.model.replicas import ReplicaPolicy, has_stopped, policy_in
 from pyswarm.raft import DemoteMember, PromoteMember, Replica
 
-REPLICAS_FORMAT = 4  # the format from which a leader lets replicas stay without a vote
+REPLICAS_FORMAT = 4  # the first format in which a leader lets replicas stay without a vote
 
 REPLACE_AFTER_S = 5.0
 """A voter that is silent for this long has failed. A restart or a pause is usually shorter."""
@@ -54,7 +54,7 @@ def wanted_voters(nodes: Iterable[Node]) -> int | None:
 
 @attrs.frozen
 class MemberState:
-    """What the leader knows of one Raft member."""
+    """The leader's view of one Raft member."""
 
     id: int
     node: Node
@@ -124,7 +124,7 @@ def vote_changes(
 ) -> Iterator[PromoteMember | DemoteMember]:
     """Yield the changes of votes that are needed and safe now, the most urgent first."""
     voters = [one for one in members if one.is_voter]
-    for member in _to_change(members, now):
+    for member in _members_to_change(members, now):
         others = [one for one in voters if one is not member]
         if member.is_voter and not member.is_leader and keeps_quorum(others):
             yield DemoteMember(member.id)
@@ -138,7 +138,7 @@ def keeps_quorum(voters: Sequence[MemberState]) -> bool:
     return 2 * sum(one.is_current for one in voters) > len(voters)
 
 
-def _to_change(members: Sequence[MemberState], now: float) -> Iterator[MemberState]:
+def _members_to_change(members: Sequence[MemberState], now: float) -> Iterator[MemberState]:
     """Yield the members whose vote should change, by the rules in the module's docstring."""
     wanted = wanted_voters(one.node for one in members)
     if wanted is None:
@@ -182,7 +182,7 @@ def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
     return dead
 
 
-def has_gathered(members: Sequence[MemberState]) -> bool:
+def has_enough_replicas(members: Sequence[MemberState]) -> bool:
     """Return whether a new swarm has been replicated to as many replicas as its leader expects."""
     policy = next((one.policy for one in members if one.is_leader), None)
     if policy is None:

@@ -22,7 +22,7 @@ from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Reader
 
 
-def waits_for_place(view: Reader, task: Task) -> bool:
+def is_waiting_for_placement(view: Reader, task: Task) -> bool:
     """Return whether a task lacks an address or a node, or cannot start because its node has got
     no address on one of its networks."""
     cannot_start = bool(task.err) and task.state < TaskState.RUNNING
@@ -42,19 +42,19 @@ def lasting_obstacles(
         return ()  # such a node soon reports, or is declared down
     if _has_stopping_task(view, tasks[0].service_id):
         return ()  # the resources that it still holds may hide the real reason
-    leaving = _Leaving(view)
+    leaving = _LeavingTasks(view)
     samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
     for task in samples.values():
         if task.state is TaskState.NEW:
-            may_get_place = _may_get_address(view, task, leaving)
+            may_be_placed = _may_get_address(view, task, leaving)
         elif task.state is TaskState.PENDING:
-            may_get_place = _may_get_node(view, task, leaving, make_scheduler)
+            may_be_placed = _may_get_node(view, task, leaving, make_scheduler)
         else:
             network = unattached_network(view, task)
-            may_get_place = network is None or any(
+            may_be_placed = network is None or any(
                 map(leaving, view.tasks_using_network(network.id))
             )
-        if may_get_place:
+        if may_be_placed:
             return ()
     by_reason: dict[str, Task] = {}
     for task in tasks:
@@ -71,7 +71,7 @@ def _has_stopping_task(view: Reader, service_id: str) -> bool:
     )
 
 
-class _Leaving:
+class _LeavingTasks:
     """Determines which tasks will release their node and addresses without intervention."""
 
     def __init__(self, view: Reader) -> None:
@@ -95,7 +95,8 @@ class _Leaving:
         return outdated is not None and outdated(task, view)
 
     def _advances(self, service: Service) -> bool:
-        """Return whether an update is in progress, and is not itself waiting for a place."""
+        """Return whether an update is in progress, and is not itself waiting for a node or an
+        address."""
         if service.update_status is None or not service.update_status.state.is_under_way:
             return False
         tasks = self._view.tasks_of_service(service.id)
@@ -104,7 +105,7 @@ class _Leaving:
 
 
 def _may_get_node(
-    view: Reader, task: Task, leaving: _Leaving, make_scheduler: MakeScheduler
+    view: Reader, task: Task, leaving: _LeavingTasks, make_scheduler: MakeScheduler
 ) -> bool:
     """Return whether the task fits on some node once the tasks that are leaving it are gone."""
     scheduler = make_scheduler()
@@ -126,7 +127,7 @@ def _may_get_node(
     return False
 
 
-def _may_get_address(view: Reader, task: Task, leaving: _Leaving) -> bool:
+def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
     """Return whether the task gets its addresses once the tasks that are leaving are gone."""
     if any(awaits_subnets(one) and not one.ipam_error for one in view.networks()):
         return True  # an IPAM driver is about to answer

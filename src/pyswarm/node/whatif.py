@@ -49,7 +49,7 @@ from pyswarm.node.explain import service_note
 from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
 from pyswarm.node.preview import Preview, missing_tasks, quorum_warning, unfinished_updates
-from pyswarm.node.rebalancing import better_places
+from pyswarm.node.rebalancing import plan_moves
 from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.plan import PendingTask, Plan
@@ -144,20 +144,20 @@ def hypotheses(
     several = isinstance(change, Iterable) and not isinstance(change, str)
     given: Any = change if several else [change]  # a string is refused later
     found: list[Any] = list(given)
-    for kind, words in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
-        found += [kind(where=word) if _is_constraint(word) else kind(word) for word in words]
+    for kind, values in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
+        found += [kind(where=value) if _is_constraint(value) else kind(value) for value in values]
     found += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
     found += [Remove(service) for service in _as_sequence(remove)]
     return tuple(found)
 
 
-def _as_sequence(words: str | Sequence[str]) -> Sequence[str]:
-    return (words,) if isinstance(words, str) else words
+def _as_sequence(values: str | Sequence[str]) -> Sequence[str]:
+    return (values,) if isinstance(values, str) else values
 
 
-def _is_constraint(word: str) -> bool:
-    """Return whether ``word`` has an operator or a space, which names of nodes do not have."""
-    return any(sign in word for sign in ("==", "!=", "<", ">", " "))
+def _is_constraint(value: str) -> bool:
+    """Return whether ``value`` has an operator or a space, which names of nodes do not have."""
+    return any(sign in value for sign in ("==", "!=", "<", ">", " "))
 
 
 @exported_by("pyswarm")
@@ -236,7 +236,7 @@ class WhatIf(Serializable):
 
 class Prediction:
     """A what-if query in progress. The constructor makes ``changes`` (in order, as one) on a copy
-    of ``store`` at cluster time ``now``, and :meth:`settling` follows their consequences.
+    of ``store`` at cluster time ``now``, and :meth:`settle_in_steps` follows their consequences.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers first run on the
     copy without the changes. This fills in state that the engine does not report, such as the
@@ -263,18 +263,18 @@ class Prediction:
             preview.settle()
             preview.decisions.clear()
 
-        def suppose(tx: Transaction, context: Context) -> None:
+        def apply_changes(tx: Transaction, context: Context) -> None:
             for change in listed:
                 _apply_hypothesis(tx, change, context, make_scheduler)
 
-        preview.turn(suppose)
+        preview.turn(apply_changes)
         self._leaving = tuple(_leaving(preview))
         loses = any(isinstance(change, Lose) for change in listed)
         self._warning = quorum_warning(preview.store.nodes()) if loses else ""
 
-    def settling(self) -> Iterator[None]:
+    def settle_in_steps(self) -> Iterator[None]:
         """Run the turns that follow, and pause before each one."""
-        return self._preview.settling()
+        return self._preview.settle_in_steps()
 
     def result(self) -> WhatIf:
         """Return the effects so far."""
@@ -314,7 +314,7 @@ def what_if(
     ids = {one.task.id: None for one in first.placement.assignments}
     ids |= {one.task.id: None for one in first.unmet}
     # Runs one turn, because the generator yields before each.
-    list(islice(prediction.settling(), 2))
+    list(islice(prediction.settle_in_steps(), 2))
     plan = prediction.result().placement
     tasks = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
     planned = [task for task in tasks if task.id in ids]
@@ -352,7 +352,7 @@ def _apply_hypothesis(
             spec = replace(service.spec, mode=Replicated(replicas))
             control.run(tx, UpdateService(service.id, service.version, spec), context)
         case Rebalance(services, max_moves):
-            moves = better_places(tx, services, max_moves, tx.now, make_scheduler)
+            moves = plan_moves(tx, services, max_moves, tx.now, make_scheduler)
             marks = tuple((one.task_id, one.target_id) for one in moves)
             control.run(tx, MoveTasks(marks), context)
         case Together():

@@ -27,7 +27,7 @@ from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Entry, HardState, Snapshot
 from pyswarm.runtime.backup_info import Backup as Backup
-from pyswarm.runtime.tls.keyfiles import files_of
+from pyswarm.runtime.tls.keyfiles import certificate_files
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
 from pyswarm.storage.directory import hold, release
@@ -35,7 +35,7 @@ from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, replace_file
 from pyswarm.storage.staging import new_path, staged_directory
 
-NOTE = "backup.json"
+MANIFEST_FILE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own
 LOCK = "lock"
 CHUNK_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this size
@@ -59,7 +59,7 @@ class Image:
     """None if this manager did not know of any committed entry yet."""
     entries: tuple[Entry, ...]
     blobs: Mapping[str, bytes] = attrs.field(repr=False)
-    """The node's small state."""
+    """The node's small state records, by name."""
     unlock_key: UnlockKey | None
     unlock_key_version: int
     """The version of the swarm object that set ``unlock_key``; keys that earlier entries set are
@@ -86,7 +86,7 @@ def write_image(image: Image, target: Path, now: float) -> Backup:
         finally:
             directory.close()
         index = image.snapshot.index if image.snapshot is not None else 0
-        return _write_description(path, target, image.record, index, now)
+        return _write_manifest(path, target, image.record, index, now)
 
 
 def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
@@ -104,7 +104,7 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     try:
         with staged_directory(target, "the backup") as path, disk_errors("the backup"):
             copy_files(state_dir, path)
-            return _write_description(path, target, None, 0, now)
+            return _write_manifest(path, target, None, 0, now)
     finally:
         release(lock)
 
@@ -114,7 +114,7 @@ def verify(path: Path) -> Backup:
 
     Raises ``NotABackup``, ``DamagedBackup``, ``ReadFailed`` and ``NewerFormat``.
     """
-    backup = read_note(checked_path(path, "a backup"))
+    backup = read_manifest(checked_path(path, "a backup"))
     with read_errors():
         for name, (size, digest) in backup.files.items():
             file = backup.path / name
@@ -125,18 +125,20 @@ def verify(path: Path) -> Backup:
     return backup
 
 
-def read_note(path: Path) -> Backup:
+def read_manifest(path: Path) -> Backup:
     """Read the description of the backup at ``path``; its other files stay unchecked. Raises
     ``NotABackup``, ``DamagedBackup`` and ``NewerFormat``."""
     try:
-        fields: dict[str, Any] = json.loads((path / NOTE).read_bytes())
+        fields: dict[str, Any] = json.loads((path / MANIFEST_FILE).read_bytes())
         if fields["format"] > FORMAT:
             raise NewerFormat(
                 f"the backup is in format {fields['format']}; this version reads up to {FORMAT}"
             )
         checksum = fields.pop("sha256", None)
         if (checksum is not None or fields["format"] > 1) and checksum != _checksum(fields):
-            raise DamagedBackup(f"{NOTE} is damaged in the backup", details={"file": NOTE})
+            raise DamagedBackup(
+                f"{MANIFEST_FILE} is damaged in the backup", details={"file": MANIFEST_FILE}
+            )
         return Backup(
             path=path,
             version=fields["version"],
@@ -175,11 +177,11 @@ def _state_files(directory: Path) -> list[Path]:
     """Return the files that hold the keys, the node's records, the log and the certificate. Other
     contents, such as the directories of tasks, are left out."""
     names = [directory / "keys", directory / "state", *sorted((directory / "raft").glob("*"))]
-    names += files_of(directory)
+    names += certificate_files(directory)
     return [path for path in names if path.is_file() and path.suffix != ".tmp"]
 
 
-def _write_description(
+def _write_manifest(
     path: Path, target: Path, record: NodeRecord | None, version: int, now: float
 ) -> Backup:
     """Write ``backup.json``, the last of a backup's files."""
@@ -201,7 +203,7 @@ def _write_description(
         del fields["path"]
         fields["sha256"] = _checksum(fields)
         text = json.dumps(fields, indent=2)
-        replace_file(SystemFiles(), path / NOTE, text.encode())
+        replace_file(SystemFiles(), path / MANIFEST_FILE, text.encode())
     return backup
 
 

@@ -20,7 +20,7 @@ class Backup(Serializable):
     """The backup's directory."""
     version: int
     """The index of the last entry that is certainly in the backup; 0 for a copy of a stopped
-    manager's directory, which has all that the manager had."""
+    manager's directory, which contains everything that the manager had."""
     taken_at: float
     """Seconds since the epoch."""
     node_id: str

@@ -42,23 +42,23 @@ from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL,
 from pyswarm.model.strings import trimmed
 from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
 from pyswarm.node.admission import AdmissionFunction
-from pyswarm.node.machine import NEVER_FOUNDED
+from pyswarm.node.machine import INIT_UNFINISHED
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.plugins import PLUGINS_LABEL
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.custom_parts import check_has_state, check_storage, with_checked_plugins
-from pyswarm.runtime.fips import check_fips, founded_by
+from pyswarm.runtime.fips import check_fips, with_fips_mode
 from pyswarm.runtime.location import (
     Location,
     check_addresses,
     check_not_moved,
     data_path_address,
-    find_place,
     first_credentials,
     former_addresses,
     join_by_certificate,
     preferred_address,
+    reserve_address,
 )
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
@@ -77,7 +77,7 @@ SEED_BYTES = 16
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
 JOIN_ANSWER_S = 3.0  # how long one manager may take to answer before the next one is asked
 JOIN_PAUSE_S = 0.2  # the interval between two rounds through all managers
-ALREADY_PART = (
+ALREADY_IN_SWARM = (
     "This node is already part of a swarm. Leave it first, or open its state directory "
     "(Cluster.open) to resume."
 )
@@ -162,7 +162,7 @@ def settings(options: Mapping[str, Any]) -> Settings:
 
 
 @attrs.frozen
-class Prepared:
+class PreparedNode:
     """A node that is ready to run."""
 
     machine: NodeMachine
@@ -171,7 +171,7 @@ class Prepared:
     network: Network
 
 
-Prepare = Callable[[], Awaitable[Prepared]]  # run in the loop that the node will run in
+Prepare = Callable[[], Awaitable[PreparedNode]]  # run in the loop that the node will run in
 
 
 def default_executor(settings: Settings) -> Executor:
@@ -192,7 +192,7 @@ def _tasks_directory(settings: Settings) -> str | None:
     return str(Path(state_dir, "tasks")) if isinstance(state_dir, (str, os.PathLike)) else None
 
 
-def _executor(settings: Settings) -> Executor:
+def _checked_executor(settings: Settings) -> Executor:
     """Return the node's executor. Raises ``InvalidArgument`` if live restore cannot work."""
     executor = settings.executor or default_executor(settings)
     if isinstance(executor, RestoresTasks) and executor.live_restore:
@@ -226,12 +226,14 @@ def described(settings: Settings, executor: Executor) -> NodeDescription:
     )
 
 
-def _place(settings: Settings, preferred: str | None = None) -> Location:
+def _reserve_address(settings: Settings, preferred: str | None = None) -> Location:
     """Reserve the node's address in the network: the requested one, or a free one."""
-    return find_place(settings.network, settings.listen_addr, settings.advertise_addr, preferred)
+    return reserve_address(
+        settings.network, settings.listen_addr, settings.advertise_addr, preferred
+    )
 
 
-def _seed() -> int:
+def _new_seed() -> int:
     return int.from_bytes(loop_entropy(SEED_BYTES), "big")
 
 
@@ -241,20 +243,20 @@ def _seed() -> int:
 def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
     """Create a new swarm with this node as its first manager."""
 
-    async def prepare() -> Prepared:
+    async def prepare() -> PreparedNode:
         disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
         async with _CloseOnError(disk) as closing:
-            if recovered.is_unfounded:
+            if recovered.is_init_unfinished:
                 await disk.forget()
             else:
                 _check_new(recovered)
-            executor = _executor(settings)
+            executor = _checked_executor(settings)
             description = described(settings, executor)
-            swarm_here = founded_by(swarm, description)
-            identity = Identity(new_id(Rng(_seed())), Role.MANAGER, swarm.id)
-            location = closing.place = _place(settings)
-            location.prove(disk, await first_credentials(location, swarm, identity))
-            return await _prepared(
+            swarm_here = with_fips_mode(swarm, description)
+            identity = Identity(new_id(Rng(_new_seed())), Role.MANAGER, swarm.id)
+            location = closing.location = _reserve_address(settings)
+            location.use_credentials(disk, await first_credentials(location, swarm, identity))
+            return await _create_node(
                 *(settings, disk, location, executor, description, identity),
                 bootstrap=swarm_here,
                 availability=settings.availability,
@@ -293,7 +295,7 @@ def new_swarm(
     spec = attrs.evolve(spec, autolock=autolock or spec.autolock)
     root = root_ca or RootCA.create(SystemClock().realtime())
     return Swarm(
-        id=new_id(Rng(_seed())),
+        id=new_id(Rng(_new_seed())),
         root_ca=first_state(root),
         spec=spec,
         sealing_keys=(new_sealing_key(),),
@@ -307,28 +309,28 @@ def new_swarm(
 
 def _check_new(recovered: RecoveredState) -> None:
     if recovered.record is not None:
-        raise FailedPrecondition(ALREADY_PART)
+        raise FailedPrecondition(ALREADY_IN_SWARM)
 
 
-async def _prepared(
+async def _create_node(
     settings: Settings,
     disk: Disk,
     location: Location,
     executor: Executor,
     description: NodeDescription,
     identity: Identity,
-    **more: Any,
-) -> Prepared:
+    **config_fields: Any,
+) -> PreparedNode:
     config = NodeConfig(
         identity=identity,
         addr=location.addr,
-        description=location.described(description),
-        seed=_seed(),
+        description=location.with_tls_info(description),
+        seed=_new_seed(),
         raft=settings.raft,
         make_scheduler=settings.make_scheduler,
         admission=settings.admission,
         plugins=settings.plugins,
-        **more,
+        **config_fields,
     )
     make_machine = partial(NodeMachine, config, SystemClock().monotonic())
     if disk.is_lasting and config.log is not None and config.log.snapshot is not None:
@@ -338,7 +340,7 @@ async def _prepared(
     disk.belongs_to(identity)
     location.save_addresses(disk, description.data_path_addr)
     disk.save(RECORD, machine.record().to_bytes())
-    return Prepared(machine, disk, executor, location.network)
+    return PreparedNode(machine, disk, executor, location.network)
 
 
 class _CloseOnError:
@@ -346,15 +348,15 @@ class _CloseOnError:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self.place: Location | None = None
+        self.location: Location | None = None
 
     async def __aenter__(self) -> _CloseOnError:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         if kind is not None:
-            if self.place is not None:
-                self.place.close()
+            if self.location is not None:
+                self.location.close()
             await self._disk.aclose()
 
 
@@ -383,37 +385,37 @@ def checked_token(text: str) -> str:
 def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
     """Join the swarm at one of ``remotes``; the token decides the role."""
 
-    async def prepare() -> Prepared:
+    async def prepare() -> PreparedNode:
         disk, recovered = open_disk(settings.state)
         async with _CloseOnError(disk) as closing:
             _check_new(recovered)
-            executor = _executor(settings)
+            executor = _checked_executor(settings)
             description = described(settings, executor)
             check_fips(token, description)
             request = JoinRequest(
-                request_id=new_id(Rng(_seed())),
+                request_id=new_id(Rng(_new_seed())),
                 token=token,
                 addr="",
                 description=introduced(description),
                 availability=settings.availability,
             )
             if isinstance(settings.network, TlsNetwork):
-                location, reply, proof = await join_by_certificate(
+                location, reply, credentials = await join_by_certificate(
                     settings.network,
                     settings.listen_addr,
                     settings.advertise_addr,
                     remotes,
                     request,
                 )
-                closing.place = location
-                location.prove(disk, proof)
+                closing.location = location
+                location.use_credentials(disk, credentials)
             else:
-                location = _place(settings)
+                location = _reserve_address(settings)
                 request = attrs.evolve(request, addr=location.addr)
                 reply = await ask_to_join(settings.network, location.addr, remotes, request)
             # A future manager is a worker until it is a member of the Raft group.
             identity = Identity(reply.node_id, Role.WORKER, reply.swarm_id)
-            return await _prepared(
+            return await _create_node(
                 *(settings, disk, location, executor, description, identity),
                 availability=settings.availability,
                 managers=reply.managers or tuple(ManagerAddress("", one) for one in remotes),
@@ -469,26 +471,26 @@ async def ask_to_join(
 # -- restarting
 
 
-def reopen(settings: Settings, how: Resuming) -> Prepare:
+def reopen(settings: Settings, options: Resuming) -> Prepare:
     """Restart the node of the state directory."""
     check_has_state(settings.state)
 
-    async def prepare() -> Prepared:
+    async def prepare() -> PreparedNode:
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
-            check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, recovered = await reopen_disk(settings.state, how)
+            check_has_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
+        disk, recovered = await reopen_disk(settings.state, options)
         async with _CloseOnError(disk) as closing:
-            check_node(settings.state_dir or "the storage", recovered.record is not None)
+            check_has_node(settings.state_dir or "the storage", recovered.record is not None)
             assert recovered.record is not None
-            if recovered.is_unfounded:
-                raise NoNodeHere(NEVER_FOUNDED, hint="create the swarm again with Cluster.init")
+            if recovered.is_init_unfinished:
+                raise NoNodeHere(INIT_UNFINISHED, hint="create the swarm again with Cluster.init")
             restored = _with_former_addresses(settings, disk, recovered.record)
-            location = closing.place = _place(
+            location = closing.location = _reserve_address(
                 restored, _preferred_address(restored, recovered.record)
             )
-            await location.prove_again(disk, recovered.record, recovered.log)
-            if how.force_new_cluster:
+            await location.load_credentials(disk, recovered.record, recovered.log)
+            if options.force_new_cluster:
                 recovered = await make_new_cluster(disk, recovered, location.addr)
             return await _rebuild_node(restored, disk, recovered, location)
 
@@ -496,32 +498,32 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
 
 
 async def reopen_disk(
-    state_dir: StateDir | Storage | None, how: Resuming
+    state_dir: StateDir | Storage | None, options: Resuming
 ) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large one takes seconds."""
-    read = partial(open_disk, state_dir, unlock_key=how.unlock_key)
+    read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
     if isinstance(state_dir, MemoryDirectory | None):
         return read()
     return await trio.to_thread.run_sync(read)
 
 
-def check_node(state_dir: StateDir, is_there: bool) -> None:
+def check_has_node(state_dir: StateDir, has_node: bool) -> None:
     """Raise ``NoNodeHere`` if the directory holds no node."""
-    if not is_there:
+    if not has_node:
         raise NoNodeHere(
             f"{state_dir} holds no node",
             hint="create a swarm with Cluster.init, or join one with Cluster.join",
         )
 
 
-def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
+def reopen_or_found(settings: Settings, swarm: Swarm, options: Resuming) -> Prepare:
     """Restart the node of the state directory, or create a new swarm if it holds none."""
     check_has_state(settings.state)
 
-    async def prepare() -> Prepared:
+    async def prepare() -> PreparedNode:
         check_not_backup(settings.state_dir)
-        disk, recovered = await reopen_disk(settings.state, how)
-        if recovered.record is None or recovered.is_unfounded:
+        disk, recovered = await reopen_disk(settings.state, options)
+        if recovered.record is None or recovered.is_init_unfinished:
             await disk.aclose()
             return await init_swarm(settings, swarm)()
         return await resume(settings, disk, recovered)
@@ -529,14 +531,16 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
     return prepare
 
 
-async def resume(settings: Settings, disk: Disk, remembered: RecoveredState) -> Prepared:
+async def resume(settings: Settings, disk: Disk, recovered: RecoveredState) -> PreparedNode:
     """Restart the node of an open disk. The disk is closed if that fails."""
-    assert remembered.record is not None
+    assert recovered.record is not None
     async with _CloseOnError(disk) as closing:
-        restored = _with_former_addresses(settings, disk, remembered.record)
-        location = closing.place = _place(restored, _preferred_address(restored, remembered.record))
-        await location.prove_again(disk, remembered.record, remembered.log)
-        return await _rebuild_node(restored, disk, remembered, location)
+        restored = _with_former_addresses(settings, disk, recovered.record)
+        location = closing.location = _reserve_address(
+            restored, _preferred_address(restored, recovered.record)
+        )
+        await location.load_credentials(disk, recovered.record, recovered.log)
+        return await _rebuild_node(restored, disk, recovered, location)
 
 
 def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -> Settings:
@@ -565,14 +569,14 @@ def _preferred_address(settings: Settings, record: NodeRecord) -> str:
 
 async def _rebuild_node(
     settings: Settings, disk: Disk, recovered: RecoveredState, location: Location
-) -> Prepared:
+) -> PreparedNode:
     record = recovered.record
     assert record is not None
     # Replicas may move, because they rediscover each other.
     if record.member_id and REPLICA_LABEL not in settings.labels:
         check_not_moved(location, record.addr)
-    executor = _executor(settings)
-    return await _prepared(
+    executor = _checked_executor(settings)
+    return await _create_node(
         *(settings, disk, location, executor, described(settings, executor), record.identity),
         incarnation=record.incarnation + 1,
         managers=record.managers,

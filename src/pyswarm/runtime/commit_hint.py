@@ -28,7 +28,7 @@ def restore_commit_hint(machine: NodeMachine, disk: Disk) -> None:
         machine.manager.replica.restore_committed(*msgpack.unpackb(data)[:3])
 
 
-async def keep_commit_hint(node: RunningNode, disk: Disk) -> None:
+async def save_commit_hints(node: RunningNode, disk: Disk) -> None:
     """Save the hint after commits, and a last time when cancelled."""
     saved: tuple[int, int, int] | None = None
 

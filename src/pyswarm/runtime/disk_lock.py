@@ -1,8 +1,8 @@
 """Autolock on disk: wraps the directory's keys with the swarm's unlock key.
 
 The machine names the key (``WrapKeys``), and a newer effect replaces an older one. While the disk
-is full, wrapping is retried. A node that stops makes a last try: a user who sees a new unlock key
-may stop the node at once, and must then need that key.
+is full, wrapping is retried. A node that stops makes a last attempt, because a user who sees a new
+unlock key may stop the node at once, and the disk must then be locked with that key.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ class KeyWrapper:
 
     @asynccontextmanager
     async def running(self, is_clean: Callable[[], bool]) -> AsyncIterator[None]:
-        """Wrap keys for the duration of the block; at its end finish, if the node stops cleanly."""
+        """Wrap keys for the duration of the block. If the node stops cleanly, make a last attempt
+        at the end."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run)
             try:

@@ -1,4 +1,4 @@
-"""Swarms in FIPS mode: created by a node in FIPS mode, they accept no other nodes.
+"""Enforces FIPS mode. A swarm that was created by a node in FIPS mode accepts only such nodes.
 
 The executor says whether a node is in FIPS mode (``NodeDescription.fips``). The token tells a
 joining node whether the swarm demands it (``SWMTKN-2-1-…``), before it contacts a manager.
@@ -23,7 +23,7 @@ def check_fips(token: str, description: NodeDescription) -> None:
         raise FipsRequired("node is not FIPS-enabled but cluster requires FIPS")
 
 
-def founded_by(swarm: Swarm, description: NodeDescription) -> Swarm:
+def with_fips_mode(swarm: Swarm, description: NodeDescription) -> Swarm:
     """Return the initial swarm object for a first node with this description."""
     if not description.fips:
         return swarm

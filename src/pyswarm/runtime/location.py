@@ -42,14 +42,16 @@ class Location:
     network: Network
     addr: str
 
-    def prove(self, disk: Disk, credentials: Credentials | None) -> None:
+    def use_credentials(self, disk: Disk, credentials: Credentials | None) -> None:
         """Use these credentials from now on, also after a restart."""
         if isinstance(self.network, NodeNetwork):
             assert credentials is not None
             self.network.credentials = credentials
             disk.certificates.put(credentials)
 
-    async def prove_again(self, disk: Disk, record: NodeRecord, log: RecoveredLog | None) -> None:
+    async def load_credentials(
+        self, disk: Disk, record: NodeRecord, log: RecoveredLog | None
+    ) -> None:
         """Load the credentials from the node's disk. A manager replaces expired ones at once; other
         nodes do so when they reach a manager.
 
@@ -65,10 +67,11 @@ class Location:
         self.network.credentials = credentials
         if now <= credentials.certificate.not_after or log is None or not record.member_id:
             return
-        store = await trio.to_thread.run_sync(expiry.replayed, log)
+        store = await trio.to_thread.run_sync(expiry.replay_log, log)
         try:
-            self.prove(
-                disk, await expiry.self_signed(credentials, store, now, self.network.external_ca)
+            self.use_credentials(
+                disk,
+                await expiry.renew_from_store(credentials, store, now, self.network.external_ca),
             )
         except SwarmError as problem:
             if all(one.node_id == record.identity.node_id for one in record.managers):
@@ -92,7 +95,7 @@ class Location:
         }
         disk.save(ADDRESSES, json.dumps(saved).encode())
 
-    def described(self, description: NodeDescription) -> NodeDescription:
+    def with_tls_info(self, description: NodeDescription) -> NodeDescription:
         """Return ``description`` with the roots that the node trusts and the issuer of its
         certificate."""
         if not isinstance(self.network, NodeNetwork) or self.network.credentials is None:
@@ -163,13 +166,13 @@ class ManagerMoved(FailedPrecondition):
     """A manager was started at another address than its log records."""
 
 
-def check_not_moved(place: Location, known_addr: str) -> None:
+def check_not_moved(location: Location, known_addr: str) -> None:
     """Raise ``ManagerMoved`` unless a manager has the address at which the others know it. Workers
     may return at any address: their next session announces it.
     """
-    if isinstance(place.network, NodeNetwork) and place.addr != known_addr:
+    if isinstance(location.network, NodeNetwork) and location.addr != known_addr:
         raise ManagerMoved(
-            f"the swarm knows this manager at {known_addr}, and it would be at {place.addr} now",
+            f"the swarm knows this manager at {known_addr}, and it would be at {location.addr} now",
             hint=MOVED_HINT.format(known_addr),
         )
 
@@ -199,7 +202,7 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
     return record.addr
 
 
-def find_place(
+def reserve_address(
     network: Network, listen: str | None, advertise: str | None, preferred: str | None = None
 ) -> Location:
     """Reserve the requested address, or else the node's previous one (``preferred``), or else any
@@ -213,20 +216,20 @@ def find_place(
 
 
 async def first_credentials(
-    place: Location, swarm: Swarm, identity: Identity
+    location: Location, swarm: Swarm, identity: Identity
 ) -> Credentials | None:
     """Return the credentials of a swarm's first node. It signs them itself, unless the authority is
     external."""
-    if not isinstance(place.network, NodeNetwork):
+    if not isinstance(location.network, NodeNetwork):
         return None
-    key, csr = joining.new_request()
+    key, csr = joining.new_key_and_csr()
     chain = await issue(
         swarm.root_ca,
         csr,
         identity,
         now=SystemClock().realtime(),
         expiry_s=swarm.spec.ca.node_cert_expiry,
-        external=place.network.external_ca,
+        external=location.network.external_ca,
     )
     return Credentials(key, chain, swarm.root_ca.cert)
 
@@ -245,9 +248,9 @@ async def join_by_certificate(
     root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
     if advertise is None and addresses.listen_address(listen).is_any:
         advertise = local_host  # the local address of the connection to the managers
-    location = find_place(network, listen, advertise)
+    location = reserve_address(network, listen, advertise)
     try:
-        key, csr = joining.new_request()
+        key, csr = joining.new_key_and_csr()
         request = attrs.evolve(request, addr=location.addr, csr=csr)
         reply, credentials = await joining.join(remotes, root, request, key)
     except BaseException:
@@ -256,7 +259,7 @@ async def join_by_certificate(
     return location, reply, credentials
 
 
-def refusals(
+def refusal_logger(
     observe: Callable[[str, str, dict[str, Any]], None],
 ) -> Callable[[str, dict[str, Any]], None]:
     """Return a function that logs rejected messages. A malformed message from a member is logged as
@@ -286,16 +289,16 @@ def start_certificates(
     endpoint = network.endpoint
     assert endpoint is not None
 
-    def say(event: str, level: str, fields: dict[str, Any]) -> None:
+    def report(event: str, level: str, fields: dict[str, Any]) -> None:
         log_event(node.machine.config.description.hostname, event, level, fields)
         node.observer.event(event, fields)
 
-    def late(fields: dict[str, Any]) -> None:
-        say("certificate.late", "warning", fields)
+    def on_renewal_late(fields: dict[str, Any]) -> None:
+        report("certificate.late", "warning", fields)
 
-    endpoint.on_refused = refusals(say)
+    endpoint.on_refused = refusal_logger(report)
     registrar = Registrar(node, endpoint, nursery)
-    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, late).run)
+    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)
 
 
 # -- the wire form of the log broker's messages

@@ -23,11 +23,12 @@ from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.runtime.node import RunningNode
 
-BATCH_LINES_MAX = 256  # lines of one message: about ten kilobytes, so that a reader can stop soon
+# The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
+BATCH_LINES_MAX = 256
 BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
 POLL_S = 5.0  # how long a node waits for lines before it answers without any
-ANSWER_S = POLL_S + 5.0  # the timeout of one request: it was lost, or the node is gone
-ASKED_MAX = 3  # tries of one request before the node counts as gone
+RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time, the request was lost or the node is gone
+ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
 IDLE_S = 30.0  # a node stops reading a log after this long without a further request
 STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
 Lines = tuple[LogLine, ...]
@@ -42,7 +43,7 @@ class LogQuery:
     since: float = 0.0
     follow: bool = False
     tail: int | None = None
-    """Lines of both streams together, as Docker counts."""
+    """The number of last lines. As in Docker, both streams are counted together."""
     stdout: bool = True
     stderr: bool = True
 
@@ -139,13 +140,13 @@ class LogBroker(Broker):
                     reader.send_nowait(message)
             return
         key = (addr, message.stream)
-        asked = self._serving.get(key)
+        request = self._serving.get(key)
         if isinstance(message, LogsCancel):
-            if asked is not None:
-                asked.close()
-        elif asked is not None:
+            if request is not None:
+                request.close()
+        elif request is not None:
             with suppress(trio.WouldBlock, trio.ClosedResourceError):
-                asked.send_nowait(message)
+                request.send_nowait(message)
         elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
             self._serving[key], questions = trio.open_memory_channel[LogsRequest](2)
             self._serving[key].send_nowait(message)
@@ -163,11 +164,11 @@ class LogBroker(Broker):
         try:
             async with self._batches(query) as batches:
                 while not answer.ended:
-                    asked = await _next_request(questions)
-                    if asked is None:
+                    request = await _next_request(questions)
+                    if request is None:
                         return
-                    if asked.question != answer.question:
-                        answer = await _answer(batches, asked)
+                    if request.question != answer.question:
+                        answer = await _answer(batches, request)
                     self._node.send(key[0], answer)
         finally:
             del self._serving[key]
@@ -235,10 +236,10 @@ class LogBroker(Broker):
         request: LogsRequest,
         answers: trio.MemoryReceiveChannel[LogsResponse],
     ) -> LogsResponse:
-        for _ in range(ASKED_MAX):
+        for _ in range(ATTEMPTS_MAX):
             if not self._node.send(addr, request, node_id):
                 break
-            with trio.move_on_after(ANSWER_S):
+            with trio.move_on_after(RESPONSE_TIMEOUT_S):
                 while True:
                     response = await answers.receive()
                     if response.question == request.question:
@@ -276,12 +277,12 @@ async def _next_request(questions: trio.MemoryReceiveChannel[LogsRequest]) -> Lo
     return None
 
 
-async def _answer(batches: _Batches, asked: LogsRequest) -> LogsResponse:
+async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
     """Answer one request: with lines, without lines yet, or with the end."""
     with trio.move_on_after(POLL_S):
         lines = await batches.take()
         if lines is not None:
-            return LogsResponse(asked.stream, asked.question, lines)
+            return LogsResponse(request.stream, request.question, lines)
         error = batches.error.to_wire() if batches.error is not None else None
-        return LogsResponse(asked.stream, asked.question, (), True, error)
-    return LogsResponse(asked.stream, asked.question)
+        return LogsResponse(request.stream, request.question, (), True, error)
+    return LogsResponse(request.stream, request.question)

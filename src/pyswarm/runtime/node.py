@@ -84,7 +84,7 @@ from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.request_ids import current_call, forgotten_error
+from pyswarm.runtime.request_ids import current_call, history_lost_error
 from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
@@ -256,7 +256,7 @@ class RunningNode:
         if call is not None:
             request_id = request_id or call.request_id(body)
             if call.age is not None:
-                call.recall(await self._current_store(timeout_s))
+                call.find_earlier_requests(await self._current_store(timeout_s))
                 call.repeat(request_id)
         elif not request_id:
             self._next_request += 1
@@ -316,7 +316,7 @@ class RunningNode:
                 raise
             await self._wait_for_new_term(term, pause * (0.5 + self._rng.random()))
             remaining = max(deadline - self.clock.monotonic(), 0.001)
-        raise forgotten_error()
+        raise history_lost_error()
 
     def _committed_term(self) -> int:
         """Return the term of the last entry that this node knows to be committed."""

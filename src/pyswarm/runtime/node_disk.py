@@ -55,7 +55,7 @@ class RecoveredState:
     tasks: dict[str, SavedTask] = attrs.field(factory=dict)
 
     @property
-    def is_unfounded(self) -> bool:
+    def is_init_unfinished(self) -> bool:
         """Whether the first node of a swarm stopped before it wrote the swarm to its log. No other
         node can be a member of that swarm."""
         record, log = self.record, self.log
@@ -79,18 +79,18 @@ class Disk:
         self._log: LogStorage | None = None
         self._has_log_marker = directory.state.load(LOG) is not None
         self._state_write_failed = False
-        self._held = 0
+        self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
 
     @property
     def is_lasting(self) -> bool:
-        """Whether the node can restart from here."""
+        """Whether the state outlives the node, so that the node can restart from it."""
         return not isinstance(self.directory, MemoryDirectory)
 
     def load(self) -> RecoveredState:
         """Return what is stored here. Blocking; call it once, before anything is written. Raises
-        ``MissingFile``, what :meth:`.FileStorage.load` raises, and ``InvalidArgument`` for a record
-        that is not a node's."""
+        ``MissingFile``, the errors of :meth:`.FileStorage.load`, and ``InvalidArgument`` for a
+        record that is not a node's."""
         blob = self.directory.state.load(RECORD)
         if blob is None:
             if self.directory.has_log():
@@ -136,7 +136,7 @@ class Disk:
         """
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
-        elif self._state_write_failed or self._held:
+        elif self._state_write_failed or self._held_readies:
             self._persist_after_state(ready, done)
         else:
             self._submit(ready, done)
@@ -165,11 +165,11 @@ class Disk:
     def _persist_after_state(self, ready: Ready, done: Done) -> None:
         """Retry the failed write of the node's record, and then write the log. If a member's vote
         were on disk without its member id, it would be given that id again and could vote twice."""
-        self._held += 1
+        self._held_readies += 1
         self._failed_ready = None
 
         def then(error: BaseException | None) -> None:
-            self._held -= 1
+            self._held_readies -= 1
             self._on_state_written(error)
             if error is None and self._failed_ready is None:
                 self._submit(ready, done)
@@ -195,7 +195,7 @@ class Disk:
         async def rewrap() -> bool:
             return await self.directory.rewrap(unlock_key, version)
 
-        return await self.certificates.follow(unlock_key, rewrap)
+        return await self.certificates.rewrap_key(unlock_key, rewrap)
 
     def save(self, name: str, data: bytes | None) -> None:
         """Store a small record under ``name``, or delete it.
@@ -252,8 +252,8 @@ def open_disk(
     """Open the disk at ``state_dir`` (None: in memory, lost with the process); return it and its
     contents.
 
-    Blocking, so it may be called in a worker thread. Raises what
-    :meth:`FileDirectory.open` and :meth:`FileStorage.load` raise, and then releases the directory.
+    Blocking, so it may be called in a worker thread. Raises the errors of
+    :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
     """
     directory: StateDirectory
     if state_dir is None:

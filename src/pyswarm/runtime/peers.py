@@ -23,10 +23,10 @@ from pyswarm.node.formation import NoAnswer, PeerState
 from pyswarm.runtime.tls.forming import ask_peer
 
 RESOLVE_S = 5.0  # the timeout of resolving one name: the resolver's own for one attempt
-STRAGGLERS_S = 1.0
+STRAGGLER_WAIT_S = 1.0
 """How long a survey waits for the other peers once a manager has answered. DNS may still list
 replicas that are gone, and connections to those only time out."""
-SURVEYED_AT_ONCE = 32  # half of the unauthenticated connections that a node accepts
+SURVEY_CONCURRENCY = 32  # half of the unauthenticated connections that a node accepts
 EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 
 
@@ -54,22 +54,22 @@ class PeerList:
             raise InvalidArgument(f"invalid peers: {shown(peers)}", hint=EXAMPLE)
         if not listen.port:
             raise InvalidArgument("listen_addr needs a fixed port, at which the peers find it")
-        entries = tuple(dict.fromkeys(_entry(one, listen.port) for one in given))
+        entries = tuple(dict.fromkeys(_parse_entry(one, listen.port) for one in given))
         count = len(entries) if managers is None else managers
         parsed = cls(entries, count, listen, derive_keys(secret))
-        if parsed.is_one_name and managers is None:
+        if parsed.is_single_dns_name and managers is None:
             raise InvalidArgument(
                 f"the number of replicas behind the DNS name {entries[0].host} is unknown",
                 hint="pass the number of managers, such as managers=3",
             )
         if type(count) is not int or count < 1:
             raise InvalidArgument(f"managers must be a positive integer, not {shown(count)}")
-        if count > len(entries) and not parsed.is_one_name:
+        if count > len(entries) and not parsed.is_single_dns_name:
             raise InvalidArgument(f"managers is {count}, but there are only {len(entries)} peers")
         return parsed
 
     @property
-    def is_one_name(self) -> bool:
+    def is_single_dns_name(self) -> bool:
         """Whether a single DNS name resolves to all replicas."""
         return len(self.entries) == 1 and not is_ip(self.entries[0].host)
 
@@ -132,14 +132,14 @@ class PeerList:
         answers: dict[str, PeerState | NoAnswer] = dict.fromkeys(
             sorted(addrs), NoAnswer("unreachable", "timed out")
         )
-        limiter = trio.CapacityLimiter(SURVEYED_AT_ONCE)
+        limiter = trio.CapacityLimiter(SURVEY_CONCURRENCY)
 
         async def ask(addr: str) -> None:
             async with limiter:
                 answer = answers[addr] = await ask_peer(addr, self.keys, node_id=node_id)
             if isinstance(answer, PeerState) and answer.token and answer.node_id != node_id:
                 scope = nursery.cancel_scope
-                scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLERS_S)
+                scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_WAIT_S)
 
         async with trio.open_nursery() as nursery:
             for addr in answers:
@@ -147,7 +147,7 @@ class PeerList:
         return answers
 
 
-def _entry(text: object, default_port: int) -> Address:
+def _parse_entry(text: object, default_port: int) -> Address:
     if isinstance(text, str) and (address := peer_address(text, default_port)) is not None:
         return address
     raise InvalidArgument(f"{shown(text)} is not the address of a peer", hint=EXAMPLE)

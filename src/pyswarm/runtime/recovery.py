@@ -21,7 +21,7 @@ from pyswarm.node import RecoveredLog
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.membership import member_context
 from pyswarm.raft import Ready, force_new_cluster, new_epoch
-from pyswarm.runtime.backup import NOTE
+from pyswarm.runtime.backup import MANIFEST_FILE
 from pyswarm.runtime.node_disk import Disk, RecoveredState
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import read_errors
@@ -36,7 +36,7 @@ class Resuming:
 
 
 def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False) -> Resuming:
-    """Return the options, checked. Raises ``InvalidUnlockKey``."""
+    """Validate and return the options. Raises ``InvalidUnlockKey``."""
     if isinstance(unlock_key, str):
         unlock_key = UnlockKey.parse(unlock_key)
     elif not isinstance(unlock_key, UnlockKey | None):
@@ -53,7 +53,7 @@ def check_not_backup(state_dir: object) -> None:
     if not isinstance(state_dir, (str, os.PathLike)):
         return
     with read_errors():
-        is_backup = (Path(state_dir) / NOTE).exists()
+        is_backup = (Path(state_dir) / MANIFEST_FILE).exists()
     if is_backup:
         raise FailedPrecondition(
             f"{os.fspath(state_dir)} is a backup",
@@ -61,12 +61,12 @@ def check_not_backup(state_dir: object) -> None:
         )
 
 
-async def make_new_cluster(disk: Disk, remembered: RecoveredState, addr: str) -> RecoveredState:
-    """Make the node's log the start of a new swarm; on disk before this returns.
+async def make_new_cluster(disk: Disk, recovered: RecoveredState, addr: str) -> RecoveredState:
+    """Make the node's log the start of a new swarm. The change is on disk when this returns.
 
     Raises ``FailedPrecondition`` on a worker, and the errors of the disk.
     """
-    record, log = remembered.record, remembered.log
+    record, log = recovered.record, recovered.log
     if record is None or log is None or not record.member_id:
         raise FailedPrecondition(NOT_A_MANAGER)
     forced = force_new_cluster(
@@ -85,4 +85,4 @@ async def make_new_cluster(disk: Disk, remembered: RecoveredState, addr: str) ->
     entries = (*log.entries, *forced.entries)
     found = RecoveredLog(record.member_id, forced.hard_state, log.snapshot, entries)
     record = attrs.evolve(record, addr=addr, epoch=forced.hard_state.epoch, managers=())
-    return attrs.evolve(remembered, record=record, log=found)
+    return attrs.evolve(recovered, record=record, log=found)

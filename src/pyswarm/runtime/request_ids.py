@@ -43,7 +43,7 @@ class RepeatableCall:
         # Applied but not yet repeated requests, with their versions.
         self._unrepeated: dict[str, int] = {}
         self._past: Store | None = None
-        self._knows_requests = False
+        self._has_found_requests = False
         self._is_history_lost = False
 
     def request_id(self, body: Any) -> str:
@@ -53,22 +53,22 @@ class RepeatableCall:
         key = f"{self.id} {self._requests[subject]} {subject}"
         return hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
 
-    def recall(self, store: Store) -> None:
+    def find_earlier_requests(self, store: Store) -> None:
         """Find the requests of the first execution in an up-to-date store. The last one may have
         been in flight when the repetition began."""
         if not self._searched and not keeps_records(store, self.age or 0.0):
-            raise forgotten_error()
+            raise history_lost_error()
         for record in store.requests_after(self._searched):
             if record.call_id == self.id and record.id not in self._sent:
                 self._sent[record.id] = None
                 if record.error is None:
                     self._unrepeated[record.id] = record.version
         self._searched = store.version
-        self._knows_requests = store.has_swarm and store.swarm.format >= CALLS_FORMAT
+        self._has_found_requests = store.has_swarm and store.swarm.format >= CALLS_FORMAT
 
     def view(self, store: Store) -> Store:
         """Return the state that a repetition reads now, given an up-to-date store."""
-        self.recall(store)
+        self.find_earlier_requests(store)
         if not self._unrepeated:
             return store
         version = min(self._unrepeated.values()) - 1
@@ -81,7 +81,7 @@ class RepeatableCall:
         """Note that a repetition sends a request. Raises ``Unavailable`` if the request is new and
         may only have been chosen because the call has seen its own effects."""
         if self._is_history_lost and self._unrepeated and request_id not in self._sent:
-            raise forgotten_error()
+            raise history_lost_error()
         self._sent[request_id] = None
         self._unrepeated.pop(request_id, None)
 
@@ -89,7 +89,9 @@ class RepeatableCall:
         """Return whether an error of this repetition also applies to the first execution."""
         if not self._searched:
             return isinstance(error, InvalidArgument)  # it does not depend on the swarm's state
-        return self._knows_requests and not self._unrepeated and not isinstance(error, Unavailable)
+        return (
+            self._has_found_requests and not self._unrepeated and not isinstance(error, Unavailable)
+        )
 
 
 @contextmanager
@@ -114,7 +116,7 @@ def current_call() -> RepeatableCall | None:
     return call if call is not None and call.id else None
 
 
-def forgotten_error() -> Unavailable:
+def history_lost_error() -> Unavailable:
     """Return the error for a repetition that could apply a change twice."""
     return Unavailable(
         "an attempt got no answer, and the swarm no longer remembers what became of it",

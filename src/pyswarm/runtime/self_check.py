@@ -17,7 +17,7 @@ from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0
 
-LASTING_S = 20.0
+REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. By then the leader has marked a dead node as down,
 so that its peers need not all report that they cannot reach it."""
 
@@ -35,7 +35,9 @@ class SelfCheck:
     def labels(self, now: float) -> dict[str, str]:
         """Return the engine labels that describe the node's faults; none if it is healthy."""
         self._since = {problem: self._since.get(problem, now) for problem in self._problems()}
-        lasting = [problem for problem, since in self._since.items() if now - since >= LASTING_S]
+        lasting = [
+            problem for problem, since in self._since.items() if now - since >= REPORT_AFTER_S
+        ]
         found = {
             OUTAGE_LABEL: self._executor.outage if self._executor is not None else "",
             PROBLEM_LABEL: "; ".join(sorted(lasting)),

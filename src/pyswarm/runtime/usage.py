@@ -22,8 +22,8 @@ from pyswarm.runtime.log_broker import Broker
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
 
-ANSWER_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
-KNOWN_SINCE = 2  # the first format whose nodes answer usage requests
+RESPONSE_TIMEOUT_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
+USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
 
 
 @value
@@ -59,9 +59,9 @@ class UsageBroker(Broker):
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
         super().__init__(node, nursery)
-        self._asked: dict[int, _PendingRequest] = {}
+        self._pending: dict[int, _PendingRequest] = {}
 
-    async def of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
+    async def usage_of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
         """Return the usage of these tasks. Tasks whose nodes do not answer are left out."""
         by_node: dict[str, list[str]] = {}
         for task in tasks:
@@ -83,16 +83,16 @@ class UsageBroker(Broker):
         node = self._node.store.node(node_id)
         if node is None or node.state is NodeState.DOWN:
             return ()
-        if format_of(node.description) < KNOWN_SINCE:
+        if format_of(node.description) < USAGE_FORMAT:
             return ()
         number, question = next(self._numbers), _PendingRequest(node_id)
-        self._asked[number] = question
+        self._pending[number] = question
         try:
             if self._node.send(node.addr, UsageRequest(number, ids), node_id):
-                with trio.move_on_after(ANSWER_S):
+                with trio.move_on_after(RESPONSE_TIMEOUT_S):
                     await question.answered.wait()
         finally:
-            del self._asked[number]
+            del self._pending[number]
         return question.found
 
     async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
@@ -109,11 +109,11 @@ class UsageBroker(Broker):
             if not self._nursery.cancel_scope.cancel_called:
                 self._nursery.start_soon(self._answer, addr, message)
             return
-        question = self._asked.get(message.number)
+        question = self._pending.get(message.number)
         if question is not None and question.node_id == sender:
             question.found = message.found
             question.answered.set()
 
-    async def _answer(self, addr: str, asked: UsageRequest) -> None:
-        with trio.move_on_after(ANSWER_S):
-            self._node.send(addr, UsageResponse(asked.number, await self._measure(asked.tasks)))
+    async def _answer(self, addr: str, request: UsageRequest) -> None:
+        with trio.move_on_after(RESPONSE_TIMEOUT_S):
+            self._node.send(addr, UsageResponse(request.number, await self._measure(request.tasks)))

@@ -1,7 +1,8 @@
 """The names that the SDK uses from the node's packages, each imported on first use.
 
-The bodies of most methods run only where the store is. The SDK therefore writes ``core.Watcher`` in
-place of importing ``Watcher``, and a process that only connects to a node loads none of its code.
+The bodies of most methods run only where the store is. The SDK therefore writes
+``core.ConvergenceWatcher`` in place of importing ``ConvergenceWatcher``, and a process that only
+connects to a node loads none of its code.
 """
 
 from __future__ import annotations
@@ -49,10 +50,10 @@ if TYPE_CHECKING:
         AdmissionFunction as AdmissionFunction,
     )
     from pyswarm.node.convergence import (
-        Watcher as Watcher,
-        keeps_failing as keeps_failing,
-        monitor_left as monitor_left,
-        starts_after as starts_after,
+        ConvergenceWatcher as ConvergenceWatcher,
+        blocked_by_dependencies as blocked_by_dependencies,
+        monitor_time_left as monitor_time_left,
+        repeated_failure as repeated_failure,
     )
     from pyswarm.node.convergence_results import (
         Blocked as Blocked,
@@ -67,8 +68,8 @@ if TYPE_CHECKING:
     )
     from pyswarm.node.locks import (
         ERROR_CHARACTERS_MAX as ERROR_CHARACTERS_MAX,
-        HELD_SHARE as HELD_SHARE,
-        RENEW_SHARE as RENEW_SHARE,
+        HOLD_FRACTION as HOLD_FRACTION,
+        RENEW_FRACTION as RENEW_FRACTION,
         RENEWED as RENEWED,
         check_lock as check_lock,
     )
@@ -91,17 +92,20 @@ if TYPE_CHECKING:
         objects_of as objects_of,
     )
     from pyswarm.node.plugins import without_plugin as without_plugin
-    from pyswarm.node.rebalancing import better_places as better_places
+    from pyswarm.node.rebalancing import plan_moves as plan_moves
     from pyswarm.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
-    from pyswarm.node.stack_undo import rest_of as rest_of, rollback_of as rollback_of
+    from pyswarm.node.stack_undo import (
+        remaining_network_removals as remaining_network_removals,
+        rollback_request as rollback_request,
+    )
     from pyswarm.node.stacks import (
         DeployedStack as DeployedStack,
         Payload as Payload,
         deployed_stack as deployed_stack,
         deployed_stacks as deployed_stacks,
-        keeping_force_count as keeping_force_count,
         next_name as next_name,
         versions as versions,
+        with_force_count as with_force_count,
     )
     from pyswarm.node.waiting import lasting_obstacles as lasting_obstacles
     from pyswarm.node.whatif import (
@@ -201,20 +205,24 @@ else:
             "pyswarm.network.answers": "TASKS",
             "pyswarm.node": "stack_rules",
             "pyswarm.node.admission": "Admission AdmissionFunction",
-            "pyswarm.node.convergence": "Watcher keeps_failing monitor_left starts_after",
+            "pyswarm.node.convergence": """
+                ConvergenceWatcher blocked_by_dependencies monitor_time_left repeated_failure
+            """,
             "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.explain": "explain_service explain_task",
-            "pyswarm.node.locks": "ERROR_CHARACTERS_MAX HELD_SHARE RENEWED RENEW_SHARE check_lock",
+            "pyswarm.node.locks": """
+                ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
+            """,
             "pyswarm.node.lookup": "find has_label list_objects",
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
             "pyswarm.node.objects": "RESERVED_PREFIX check_kind find_object object_name objects_of",
             "pyswarm.node.plugins": "without_plugin",
-            "pyswarm.node.rebalancing": "better_places",
+            "pyswarm.node.rebalancing": "plan_moves",
             "pyswarm.node.stack_diff": "StackDiff changes_of",
-            "pyswarm.node.stack_undo": "rest_of rollback_of",
+            "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",
             "pyswarm.node.stacks": """
-                DeployedStack Payload deployed_stack deployed_stacks keeping_force_count next_name
-                versions
+                DeployedStack Payload deployed_stack deployed_stacks next_name versions
+                with_force_count
             """,
             "pyswarm.node.waiting": "lasting_obstacles",
             "pyswarm.node.whatif": "Hypothesis Prediction WhatIf",
@@ -237,7 +245,7 @@ else:
             "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",
             "pyswarm.runtime.network": "Network Transport",
             "pyswarm.runtime.node": "REQUEST_TIMEOUT_S",
-            "pyswarm.runtime.secret_drivers": "DriverFunction Drivers",
+            "pyswarm.runtime.secret_drivers": "DriverFunction SecretDrivers",
             "pyswarm.runtime.task_usage": "TaskUsage",
             "pyswarm.runtime.tls": "ExternalCA TlsNetwork",
             "pyswarm.runtime.tls.external": "probe",

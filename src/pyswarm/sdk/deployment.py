@@ -32,19 +32,19 @@ from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
 from pyswarm.node.lookup import find
 from pyswarm.node.stack_record import undo_plan
-from pyswarm.node.stack_undo import inverse
+from pyswarm.node.stack_undo import inverse_steps
 from pyswarm.node.stacks import (
     PAYLOAD_KINDS,
     SERVICE_STEPS,
     ChosenVersion,
     Payload,
+    deployment_steps,
     is_equivalent_spec,
-    keeping_force_count,
-    kept_networks,
     next_name,
-    steps_to,
+    unapplied_network_changes,
     versions,
     with_chosen_versions,
+    with_force_count,
 )
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import ComparesSecrets, StoreBackend, supports
@@ -189,9 +189,7 @@ async def draft_deployment(
             current = view.by_name("service", name)
             wanted = with_chosen_versions(view, spec, chosen)
             if current is not None:
-                wanted = keeping_force_count(
-                    _keep_registry_auth(wanted, current.spec), current.spec
-                )
+                wanted = with_force_count(_keep_registry_auth(wanted, current.spec), current.spec)
             found.append((wanted, current.spec if current else None))
         return found
 
@@ -217,10 +215,10 @@ async def draft_deployment(
     services = {name: ready[name] for name in stack.services}
 
     def decide(view: Reader) -> StackDraft:
-        for name, setting in kept_networks(view, stack):
+        for name, setting in unapplied_network_changes(view, stack):
             warnings.append(_unchanged_network_warning(stack, name, setting))
-        steps = steps_to(view, stack, services, chosen, prune=prune)
-        return StackDraft(stack.name, steps, inverse(view, steps), tuple(warnings))
+        steps = deployment_steps(view, stack, services, chosen, prune=prune)
+        return StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
 
     return await member.read(decide)
 
@@ -241,7 +239,7 @@ def _keep_docker_deployed_services(
         if current is None:
             continue
         wanted = _keep_registry_auth(with_chosen_versions(view, spec, chosen), current.spec)
-        wanted = keeping_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
+        wanted = with_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
         if is_equivalent_spec(wanted, current.spec):
             services[name] = spec
             warnings.append(

@@ -219,7 +219,7 @@ class Lease(ApiObject):
     @property
     def _expires_at(self) -> float:
         """The time of the lease's clock at which the holder gives up."""
-        return self._renewed_at + self._ttl * core.HELD_SHARE
+        return self._renewed_at + self._ttl * core.HOLD_FRACTION
 
     @property
     def _deadline(self) -> float:
@@ -452,12 +452,12 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         attempt.cancel()
 
     while True:
-        await lease._sleep_until(lease._renewed_at + lease.ttl * core.RENEW_SHARE)
+        await lease._sleep_until(lease._renewed_at + lease.ttl * core.RENEW_FRACTION)
         if lease._has_expired():
             return
         sent_at = lease._now()
         # A request can be lost without notice, so one attempt must not use up the lease.
-        until = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_SHARE * 2)
+        until = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_FRACTION * 2)
         try:
             with trio.CancelScope() as attempt:
                 async with beside(partial(give_up, attempt, until)):

@@ -107,7 +107,7 @@ async def rebalanced(
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
     names = (services,) if isinstance(services, str) else tuple(services or ())
     now, make = SystemClock().realtime(), member.make_scheduler
-    moves = await member.read(lambda store: core.better_places(store, names, max_moves, now, make))
+    moves = await member.read(lambda store: core.plan_moves(store, names, max_moves, now, make))
     if dry_run or not moves:
         return Rebalanced(moves)
     await member.request(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))

@@ -165,11 +165,11 @@ async def _move(
         return
     update = service.spec.update
     is_monitored = update is not None and update.failure_action is FailureAction.ROLLBACK
-    watcher = core.Watcher(service, member.make_scheduler, monitored=is_monitored)
+    watcher = core.ConvergenceWatcher(service, member.make_scheduler, monitored=is_monitored)
     try:
         # A read barrier, so that this member's store contains the update.
         await member.read(lambda view: None)
-        outcome: Any = await member.wait_until(watcher.look)
+        outcome: Any = await member.wait_until(watcher.check)
     except NotFound:
         return  # the service was removed meanwhile, so it no longer uses the old version
     if not isinstance(outcome, core.Converged):

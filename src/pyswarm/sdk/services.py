@@ -143,9 +143,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
-        spec = await resolve_references(
-            self._member, core.keeping_force_count(spec, self.value.spec)
-        )
+        spec = await resolve_references(self._member, core.with_force_count(spec, self.value.spec))
         spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
 
         async def once() -> None:
@@ -208,7 +206,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def usage(self) -> list[core.TaskUsage]:
         """Measure the service's running tasks. Those whose node does not answer are left out."""
         member = require_node(self._backend, "usage")
-        return await member.usage_broker.of([task.value for task in await self.running()])
+        return await member.usage_broker.usage_of([task.value for task in await self.running()])
 
     @reads
     async def wait_converged(
@@ -223,15 +221,15 @@ class ServiceHandle(Handle[Service], target="service"):
         """
         member = self._member
         member.check_manager()
-        watcher = core.Watcher(self.value, member.make_scheduler, monitored=monitored)
+        watcher = core.ConvergenceWatcher(self.value, member.make_scheduler, monitored=monitored)
         await self._refresh_first(timeout)
         try:
             (outcome,) = await wait_stable(
                 member,
-                lambda view: None if (found := watcher.look(view)) is None else (found,),
-                lambda found: core.monitor_left(found[0], member.now()) if monitored else 0.0,
+                lambda view: None if (found := watcher.check(view)) is None else (found,),
+                lambda found: core.monitor_time_left(found[0], member.now()) if monitored else 0.0,
                 timeout=timeout,
-                late=lambda: watcher.late(timeout or 0.0),
+                late=lambda: watcher.timeout_error(timeout or 0.0),
             )
         except DeadlineExceeded as late:
             raise await late_with_last_lines(member, self.id, late) from None
@@ -241,10 +239,10 @@ class ServiceHandle(Handle[Service], target="service"):
     @reads
     async def progress(self) -> core.Progress:
         """Return the service's progress: slots wanted and done, and what the others wait for."""
-        watcher = core.Watcher(self.value, self._member.make_scheduler)
+        watcher = core.ConvergenceWatcher(self.value, self._member.make_scheduler)
 
         def look(store: Reader) -> core.Progress:
-            watcher.look(store)
+            watcher.check(store)
             return watcher.progress
 
         return await self._member.read(look)
@@ -356,9 +354,7 @@ class Services(Collection[ServiceHandle], target="services"):
         current = await self._member.read(lambda store: store.by_name("service", spec.name))
         if current is None:
             return await self.create(spec)
-        wanted = await resolve_references(
-            self._member, core.keeping_force_count(spec, current.spec)
-        )
+        wanted = await resolve_references(self._member, core.with_force_count(spec, current.spec))
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
             return self._wrap_with_warnings(current, warnings)

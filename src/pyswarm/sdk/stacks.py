@@ -186,7 +186,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
         ask = partial(
-            core.rollback_of, stack=self.name, is_own=supports(self._backend, "own_store")
+            core.rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
         )
 
         async def once() -> Together:
@@ -217,7 +217,7 @@ class _StackWatcher:
         self, services: tuple[Service, ...], member: StoreBackend, *, monitored: bool
     ) -> None:
         self._watchers = {
-            one.spec.name: core.Watcher(one, member.make_scheduler, monitored=monitored)
+            one.spec.name: core.ConvergenceWatcher(one, member.make_scheduler, monitored=monitored)
             for one in services
         }
         self._monitored = monitored
@@ -226,8 +226,8 @@ class _StackWatcher:
     def look(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
         found = {
-            name: watcher.look(view)
-            or core.keeps_failing(
+            name: watcher.check(view)
+            or core.repeated_failure(
                 view, view.by_name("service", name), only_rejected=not self._monitored
             )
             for name, watcher in self._watchers.items()
@@ -245,7 +245,7 @@ class _StackWatcher:
         running = [one for one in outcomes if isinstance(one, core.Converged)]
         monitored = self._monitored and len(running) == len(outcomes)
         period = None if monitored else MIN_UPTIME_S
-        return max((core.monitor_left(one, now, period) for one in running), default=0.0)
+        return max((core.monitor_time_left(one, now, period) for one in running), default=0.0)
 
     def late(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
@@ -268,7 +268,7 @@ def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome
         return outcome
     if all(task.running_at < view.stamp - MIN_UPTIME_S for task in outcome.tasks):
         return outcome
-    return core.keeps_failing(view, outcome.service, even_running=True) or outcome
+    return core.repeated_failure(view, outcome.service, even_running=True) or outcome
 
 
 def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> core.Blocked | None:
@@ -276,14 +276,14 @@ def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> 
     service: Service = view.by_name("service", name)
     others = core.awaited_services(view, service)
     stuck = [one.service for one in found.values() if isinstance(one, core.Failed | core.Blocked)]
-    return core.starts_after(service, [one for one in stuck if one.id in others])
+    return core.blocked_by_dependencies(service, [one for one in stuck if one.id in others])
 
 
 async def remove_rest(member: StoreBackend, request: Together) -> None:
     """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
     changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
-        rest = await member.read(lambda store: core.rest_of(store, request))
+        rest = await member.read(lambda store: core.remaining_network_removals(store, request))
         if rest.steps:
             with suppress(*CONFLICT_ERRORS):
                 await member.request(rest)

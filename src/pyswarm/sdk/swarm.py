@@ -181,7 +181,7 @@ async def plan(
 
     prediction = await member.read(ask)
     # A long update takes many turns, during which the node must keep running.
-    for _ in prediction.settling():
+    for _ in prediction.settle_in_steps():
         await trio.lowlevel.checkpoint()
     return prediction.result()
 

@@ -282,7 +282,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     async def _service_update(self, current: Service, wanted: Any) -> requests.UpdateService:
         if isinstance(wanted, ServiceSpec):
-            spec, anew = core.keeping_force_count(wanted, current.spec), False
+            spec, anew = core.with_force_count(wanted, current.spec), False
         else:
             store = await self._member.barrier()
 

@@ -82,7 +82,7 @@ class UpdateSource:
     def __init__(self, member: StoreBackend, service: Service) -> None:
         self._member = member
         self._id = service.id
-        self._watcher = core.Watcher(service, member.make_scheduler, monitored=True)
+        self._watcher = core.ConvergenceWatcher(service, member.make_scheduler, monitored=True)
         self._last: UpdateStep | None = None
 
     async def open(self) -> None:
@@ -108,13 +108,13 @@ class UpdateSource:
 
     def look(self, view: Reader, now: float) -> UpdateStep:
         """Return the current step. Raises ``NotFound`` once the service was removed."""
-        outcome = self._watcher.look(view)
+        outcome = self._watcher.check(view)
         service = view.service(self._id)
         assert service is not None
         progress = self._watcher.progress
         status = service.update_status
         left = _verify_s(service, view, now)
-        if outcome is not None and (rest := core.monitor_left(outcome, now)):
+        if outcome is not None and (rest := core.monitor_time_left(outcome, now)):
             outcome, left = None, ceil(rest)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,

@@ -20,7 +20,12 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import Identity, Role, RootCAState, RootRotation, TLSInfo
 from pyswarm.model.session import Trust
 from pyswarm.node import FromExecutor
-from pyswarm.node.certificate_policy import needs_another, objection, own_node, role_for
+from pyswarm.node.certificate_policy import (
+    needs_new_certificate,
+    own_node,
+    rejection_reason,
+    role_for,
+)
 from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
@@ -216,7 +221,9 @@ class Certificates:
         node, certificate = own_node(host.machine), holder.certificate
         wanted = holder.trust.coming or holder.trust.root
         is_outdated = certificate.issuer.issuer_subject != wanted
-        return node is not None and needs_another(node, certificate.role, is_outdated=is_outdated)
+        return node is not None and needs_new_certificate(
+            node, certificate.role, is_outdated=is_outdated
+        )
 
     def _renew(self, host: SimulatedHost, holder: HostCredentials, forced: bool) -> None:
         """Renew a certificate. A manager with a manager's certificate signs its own; others ask one
@@ -259,7 +266,7 @@ class Certificates:
     @staticmethod
     def _may_adopt(host: SimulatedHost, holder: HostCredentials, certificate: Certificate) -> bool:
         trusted = holder.trust.root, holder.trust.coming
-        return host.machine is not None and not objection(
+        return host.machine is not None and not rejection_reason(
             host.machine, certificate.role, certificate.roots, trusted
         )
 

@@ -127,7 +127,7 @@ async def joins_meanwhile(founder: Cluster, root: bytes, coming: bytes) -> None:
     """A new member trusts the next root before it has heard of its session: that may come to be
     after the former root was dropped."""
     token = await founder.join_token("worker")
-    key, csr = joining.new_request()
+    key, csr = joining.new_key_and_csr()
     wanted = JoinRequest("late", token, "127.0.0.3:1", NodeDescription(hostname="late"), csr)
     given, made = await joining.join([founder.addr], root, wanted, key)
     assert (made.root_pem, made.coming_pem) == (root, coming)

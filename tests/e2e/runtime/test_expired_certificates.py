@@ -95,7 +95,7 @@ async def test_an_expired_certificate_alone_proves_nothing() -> None:
             (old, Unavailable, "still has a session"),
         ]:
             with pytest.raises(error, match=reason):
-                await expiry.from_managers(presented, [manager.addr])
+                await expiry.renew_from_managers(presented, [manager.addr])
 
 
 async def test_a_manager_without_the_root_key_needs_its_external_ca(tmp_path: Path) -> None:

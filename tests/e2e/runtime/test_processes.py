@@ -32,7 +32,7 @@ from pyswarm.node.messages import ForwardRequest, JoinRequest, RaftPacket
 from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import Credentials, connection, endpoint, frames, wire
-from pyswarm.runtime.tls.credentials import trusting_context
+from pyswarm.runtime.tls.credentials import joining_context
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 from swarms import WAIT_S, executor, until
 
@@ -298,10 +298,10 @@ async def test_peer_without_a_certificate_can_only_join(tmp_path: Path) -> None:
         assert isinstance(given, RootResponse)
         description = NodeDescription(hostname="x")
         for said in (RAFT, WRITE, OpenSession("", description), Heartbeat("x")):
-            assert await talk(cluster, trusting_context(given.root), said) == []
+            assert await talk(cluster, joining_context(given.root), said) == []
         await until(lambda: door(cluster).refused["no certificate"] == 4)
         wanted = JoinRequest("1", "SWMTKN-1-x", "127.0.0.9:1", description, b"csr")
-        (answer,) = await talk(cluster, trusting_context(given.root), wanted, answers=1)
+        (answer,) = await talk(cluster, joining_context(given.root), wanted, answers=1)
         assert "valid join token" in str(answer.error)
         assert not answer.chain
         await still_serves(cluster, "after-strangers")

@@ -113,7 +113,7 @@ async def test_a_joiner_that_dies_with_its_certificate_joins_again(
     async with founded() as founder:
         token = await founder.join_token("worker")
         with monkeypatch.context() as patched:
-            patched.setattr(founding, "_prepared", _die)
+            patched.setattr(founding, "_create_node", _die)
             with pytest.raises(KeyboardInterrupt):
                 async with joined(founder, token, state_dir=tmp_path):
                     pass
@@ -139,7 +139,7 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
         described = NodeDescription(hostname="twice")
 
         async def ask(id: str) -> Any:
-            key, csr = joining.new_request()
+            key, csr = joining.new_key_and_csr()
             wanted = JoinRequest(id, token, "127.0.0.3:1", described, csr)
             return await joining.join([founder.addr], root, wanted, key)
 
@@ -163,7 +163,7 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
             assert refused == 2
             assert len(await founder.nodes.list()) == 3
 
-            _, csr = joining.new_request()  # the worker's, as the thief heard it
+            _, csr = joining.new_key_and_csr()  # the worker's, as the thief heard it
             heard: list[CertificateResponse] = []
             thief._member.node.message_handlers[CertificateResponse] = lambda who, addr, response: (
                 heard.append(response)

@@ -118,7 +118,7 @@ async def test_a_rotated_token_is_refused_and_members_stay() -> None:
 @asynccontextmanager
 async def asking(founder: Cluster, token: str) -> AsyncIterator[tuple[bytes, JoinRequest, bytes]]:
     root, _ = await joining.pinned_root([founder.addr], JoinToken.parse(token))
-    key, csr = joining.new_request()
+    key, csr = joining.new_key_and_csr()
     described = NodeDescription(hostname="again")
     yield root, JoinRequest("the-same-id", token, "127.0.0.3:1", described, csr), key
 

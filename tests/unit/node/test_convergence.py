@@ -25,7 +25,7 @@ from pyswarm.model import (
     UpdateState,
     UpdateStatus,
 )
-from pyswarm.node.convergence import Blocked, Converged, Failed, Watcher
+from pyswarm.node.convergence import Blocked, Converged, ConvergenceWatcher, Failed
 from pyswarm.store import Store
 
 NEW = TaskSpec(container=ContainerSpec("new"))
@@ -110,7 +110,7 @@ def test_service_state_determines_the_convergence_outcome(case: str) -> None:
     expected, store = CASES[case]
     seen = store.service("s")
     assert seen is not None
-    outcome = Watcher(seen).look(store)
+    outcome = ConvergenceWatcher(seen).check(store)
     assert type(outcome) is (expected or type(None))
     if isinstance(outcome, Blocked):
         assert outcome.reason == REASON
@@ -122,9 +122,9 @@ def test_service_state_determines_the_convergence_outcome(case: str) -> None:
 def test_monitored_waits_for_the_last_period() -> None:
     """An update under way is not over; a completed one is."""
     under_way = service(1, update_status=status(UpdateState.UPDATING))
-    assert Watcher(under_way, monitored=True).look(store_of(under_way, task(1))) is None
+    assert ConvergenceWatcher(under_way, monitored=True).check(store_of(under_way, task(1))) is None
     over = service(1, update_status=status(UpdateState.COMPLETED))
-    found = Watcher(over, monitored=True).look(store_of(over, task(1)))
+    found = ConvergenceWatcher(over, monitored=True).check(store_of(over, task(1)))
     assert isinstance(found, Converged)
 
 
@@ -133,26 +133,26 @@ def test_rolled_back_spec_is_reported_as_a_failed_update() -> None:
     back = service(1, update_status=status(UpdateState.ROLLBACK_COMPLETED, "rollback completed"))
     store = store_of(back, task(1))
     wanted = Service("s", back.spec, spec_version=7)
-    outcome = Watcher(wanted).look(store)
+    outcome = ConvergenceWatcher(wanted).check(store)
     assert isinstance(outcome, Failed)
     assert outcome.reason == "the update was undone: rollback completed"
-    assert isinstance(Watcher(back).look(store), Converged)
+    assert isinstance(ConvergenceWatcher(back).check(store), Converged)
 
 
 def test_global_services_want_a_task_on_each_node_that_fits() -> None:
     spec = ServiceSpec("web", NEW, Global())
     everywhere = Service("s", spec, spec_version=5)
     ready = task(0, slot=0)
-    assert isinstance(Watcher(everywhere).look(store_of(everywhere, ready)), Converged)
-    assert Watcher(everywhere).look(store_of(everywhere)) is None
+    assert isinstance(ConvergenceWatcher(everywhere).check(store_of(everywhere, ready)), Converged)
+    assert ConvergenceWatcher(everywhere).check(store_of(everywhere)) is None
     down = store_of(everywhere, node=NodeState.DOWN)
-    assert isinstance(Watcher(everywhere).look(down), Converged)
+    assert isinstance(ConvergenceWatcher(everywhere).check(down), Converged)
 
 
 def test_removed_service_and_timeout_give_descriptive_errors() -> None:
-    watcher = Watcher(service())
+    watcher = ConvergenceWatcher(service())
     with pytest.raises(NotFound, match="service s not found"):
-        watcher.look(Store())
-    watcher.look(store_of(service(2), task(1), task(2, state=TaskState.READY)))
-    assert "1 of 2 tasks" in str(watcher.late(3.0))
-    assert watcher.late(3.0).details == {"wanted": 2, "done": 1}
+        watcher.check(Store())
+    watcher.check(store_of(service(2), task(1), task(2, state=TaskState.READY)))
+    assert "1 of 2 tasks" in str(watcher.timeout_error(3.0))
+    assert watcher.timeout_error(3.0).details == {"wanted": 2, "done": 1}

@@ -43,7 +43,7 @@ def test_request_that_raises_does_not_affect_other_requests(
 
     leader.is_disk_held = True
     bench.send("m1", service("first"))
-    monkeypatch.setitem(control.CONTROL, RemoveService, breaks)
+    monkeypatch.setitem(control.HANDLERS, RemoveService, breaks)
     bad = bench.send("m1", RemoveService("x"), "bad")
     good = bench.send("m1", service("good"))
     leader.is_disk_held = False

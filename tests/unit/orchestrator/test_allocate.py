@@ -20,7 +20,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import Availability, EndpointMode, Protocol, PublishMode, TaskState
-from pyswarm.node.convergence import Watcher
+from pyswarm.node.convergence import ConvergenceWatcher
 from pyswarm.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm.orchestrator.leases import Leases
 
@@ -383,5 +383,5 @@ def test_a_node_without_an_address_blocks_its_task() -> None:
     world.node("n2", availability=Availability.ACTIVE)
     world.change(service_id, replicas=3)  # the task takes the last address
     world.report(world.tasks(service_id, slot=3)[0], TaskState.STARTING, "network is not known")
-    outcome = Watcher(world.service(service_id)).look(world.store)
+    outcome = ConvergenceWatcher(world.service(service_id)).check(world.store)
     assert outcome.reason == "its node has no address on network small, whose subnet is full"

@@ -14,7 +14,7 @@ from pyswarm.ca.keys import parse_errors
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.errors import FailedPrecondition
 
-AGREEMENT_S = 60.0  # a smaller difference of the clocks is not reported as the cause
+TOLERANCE_S = 60.0  # a smaller difference of the clocks is not reported as the cause
 DAYS_FROM_HOURS = 48
 
 
@@ -36,12 +36,12 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
         return
     problem = "are not valid yet" if ours < begin else "have expired"
     message = f"by this node's clock the certificates of the manager at {remote} {problem}"
-    apart = ours - theirs
-    if theirs and abs(apart) >= AGREEMENT_S:
-        side = "behind" if apart < 0 else "ahead of"
-        message += f": it is {span(apart)} {side} the manager's"
+    difference = ours - theirs
+    if theirs and abs(difference) >= TOLERANCE_S:
+        side = "behind" if difference < 0 else "ahead of"
+        message += f": it is {format_difference(difference)} {side} the manager's"
     elif ours < begin:
-        message += f": they begin in {span(begin - ours)}"
+        message += f": they begin in {format_difference(begin - ours)}"
     raise ClockRefused(
         message,
         hint="correct the clocks of both hosts (date -u shows them), and join again",
@@ -49,9 +49,9 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
     )
 
 
-def span(apart: float) -> str:
+def format_difference(difference: float) -> str:
     """Format a time difference (seconds) for an error message."""
-    hours, minutes = divmod(round(abs(apart) / 60), 60)
+    hours, minutes = divmod(round(abs(difference) / 60), 60)
     if hours >= DAYS_FROM_HOURS:
         return f"{round(hours / 24)} days"
     return f"{hours} h {minutes} min" if hours else f"{minutes} min"

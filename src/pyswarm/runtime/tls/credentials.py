@@ -26,11 +26,11 @@ from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
-TRAFFIC = "pyswarm-traffic"
+TRAFFIC_ALPN = "pyswarm-traffic"
 """The ALPN protocol of connections that forward client traffic to tasks instead of messages."""
 
 BLOB = "certificate"  # name of the record in the node's state
-BLOB_FORMAT = 2  # 1 had no `as_of`
+BLOB_FORMAT = 2  # format 1 had no `as_of`
 
 
 class ForeignCertificate(FailedPrecondition):
@@ -123,7 +123,7 @@ class Credentials:
         """
         certificate = self.certificate
         found = certificate.identity
-        if not fit(self.key_pem, self.chain_pem):
+        if not key_matches_certificate(self.key_pem, self.chain_pem):
             raise ForeignCertificate("the node's key is not the key of its certificate")
         if found.swarm_id != identity.swarm_id:
             raise ForeignCertificate(
@@ -174,7 +174,7 @@ class Credentials:
         context.verify_mode = ssl.CERT_OPTIONAL
         context.num_tickets = 0  # no session resumption: every peer presents its certificate
         context.set_alpn_protocols(
-            [TRAFFIC, CONTROL_PROTOCOL]
+            [TRAFFIC_ALPN, CONTROL_PROTOCOL]
         )  # without ALPN, a peer sends messages
         return self._load_into(context)
 
@@ -186,7 +186,7 @@ class Credentials:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         if for_traffic:
-            context.set_alpn_protocols([TRAFFIC])
+            context.set_alpn_protocols([TRAFFIC_ALPN])
         return self._load_into(context)
 
     def _load_into(self, context: ssl.SSLContext) -> ssl.SSLContext:
@@ -196,13 +196,13 @@ class Credentials:
         return context
 
 
-def fit(key_pem: bytes, chain_pem: bytes) -> bool:
-    """Return whether the key belongs to the first certificate."""
+def key_matches_certificate(key_pem: bytes, chain_pem: bytes) -> bool:
+    """Return whether the key belongs to the first certificate of the chain."""
     public = public_der(load_key(key_pem).public_key())
     return public_der(public_key_of(load_bundle(chain_pem)[0])) == public
 
 
-def trusting_context(root_pem: bytes) -> ssl.SSLContext:
+def joining_context(root_pem: bytes) -> ssl.SSLContext:
     """Return the context of a joining node that knows the root and has no certificate yet."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -187,7 +187,7 @@ class TlsEndpoint:
         for link in self._by_node.values():
             if link.connection is connection:
                 link.connection, link.queue = None, SendQueue()
-                for lane, data in connection.queue.take_whole():
+                for lane, data in connection.queue.take_unsent():
                     link.queue.put(lane, data)
                 if link.queue and not link.dialing and self._nursery is not None:
                     link.dialing = True
@@ -293,7 +293,7 @@ class TlsEndpoint:
         """Connect a link. If this fails, its queued messages are lost."""
         connection = None
         try:
-            connection = await self._call(link.addr)
+            connection = await self._connect(link.addr)
             assert connection.identity is not None
             if link.node_id and connection.identity.node_id != link.node_id:
                 raise Refused("another node answers there")
@@ -313,14 +313,14 @@ class TlsEndpoint:
         link.retry_at = trio.current_time() + longest * (0.5 + self._rng.random() / 2)
         if link.connection is None:
             link.queue = SendQueue()
-            self._on_broken(why_broken(link.addr, problem))
+            self._on_broken(describe_failure(link.addr, problem))
         if isinstance(problem, (Refused, InvalidArgument)):
             self._refuse("dial", addr=link.addr, error=str(problem))
 
     async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
         """Open a connection for the traffic of another node's tasks, or return None."""
         try:
-            connection = await self._call(addr, self._for_traffic)
+            connection = await self._connect(addr, self._for_traffic)
         except CONNECT_ERRORS as problem:
             self._refuse("tunnel", addr=addr, error=str(problem))
             return None
@@ -331,7 +331,7 @@ class TlsEndpoint:
         connection.close()
         return None
 
-    async def _call(self, addr: str, context: ssl.SSLContext | None = None) -> Connection:
+    async def _connect(self, addr: str, context: ssl.SSLContext | None = None) -> Connection:
         address = split(addr)
         with trio.move_on_after(CONNECT_S):
             tcp = await trio.open_tcp_stream(address.host, address.port)
@@ -366,18 +366,18 @@ class TlsEndpoint:
         if link is not None:
             self._by_addr.update({key: known for key, one in self._by_addr.items() if one is link})
             if link is not known:
-                for lane, data in link.queue.take_whole():
+                for lane, data in link.queue.take_unsent():
                     known.queue.put(lane, data)
         known.node_id = node_id
         known.failures = 0
         previous = known.connection
         if previous is not None and not self._replaces(connection, previous):
-            for lane, data in known.queue.take_whole():
+            for lane, data in known.queue.take_unsent():
                 previous.put_bytes(lane, data)
             connection.retire()
             return known
         for queue in (previous.queue, known.queue) if previous is not None else (known.queue,):
-            for lane, data in queue.take_whole():
+            for lane, data in queue.take_unsent():
                 connection.queue.put(lane, data)
         connection.addr = connection.addr or connection.hello.addr
         known.connection = connection
@@ -407,7 +407,7 @@ class TlsEndpoint:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
         try:
-            await connection.run(self._take, time.time)
+            await connection.run(self._on_message, time.time)
         finally:
             self._members.pop(connection, None)
             if link is not None and link.connection is connection:
@@ -503,14 +503,14 @@ class TlsEndpoint:
         connection.addr = f"{ANONYMOUS}{self._next_anonymous}"
         self._anonymous_peers[connection.addr] = connection
         try:
-            await connection.run(self._take, time.time)
+            await connection.run(self._on_message, time.time)
         finally:
             self._anonymous_peers.pop(connection.addr, None)
             connection.close()
 
     # -- messages
 
-    def _take(self, connection: Connection, data: bytes) -> None:
+    def _on_message(self, connection: Connection, data: bytes) -> None:
         peer = connection.identity
         try:
             kind, content = wire.open_envelope(data)
@@ -564,7 +564,7 @@ class TlsEndpoint:
         self.on_refused(reason, fields)
 
 
-def why_broken(addr: str, problem: BaseException) -> SessionBroken:
+def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
     """Describe a failed connection, with its underlying cause, for an error message."""
     cause = cause_of(problem)
     tls = isinstance(cause, ssl.SSLError)

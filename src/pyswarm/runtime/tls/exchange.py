@@ -42,7 +42,8 @@ class Ping:
 @value
 @attrs.frozen(weakref_slot=False)
 class RootRequest:
-    """Asks for the swarm's root certificate and, ``with_time``, for the manager's time.
+    """Asks for the swarm's root certificate, and also for the manager's time if ``with_time`` is
+    set.
 
     Older managers do not know that field, and older joining nodes do not know its answer.
     """
@@ -140,8 +141,8 @@ def _decode_reply(content: Any) -> JoinReply:
     return reply if reply.error is None else attrs.evolve(reply, error=unpack_error(reply.error))
 
 
-register(1, Hello, Sender.ANYONE, lane=Lane.PULSE)
-register(2, Ping, Sender.ANYONE, lane=Lane.PULSE)
+register(1, Hello, Sender.ANYONE, lane=Lane.HEARTBEAT)
+register(2, Ping, Sender.ANYONE, lane=Lane.HEARTBEAT)
 register(3, RootRequest, Sender.ANYONE)
 register(4, RootResponse, Sender.ANYONE)
 register(5, JoinRequest, Sender.ANYONE)

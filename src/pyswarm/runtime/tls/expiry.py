@@ -22,11 +22,11 @@ from pyswarm.node import RecoveredLog
 from pyswarm.node.certificate_policy import role_for
 from pyswarm.node.snapshots import restore
 from pyswarm.raft import EntryKind
-from pyswarm.runtime.tls.credentials import Credentials, trusting_context
+from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import REMOVED
 from pyswarm.runtime.tls.exchange import CertificateResponse, ExpiredCertificateRequest
 from pyswarm.runtime.tls.external import SigningFunction, issue
-from pyswarm.runtime.tls.joining import check_given, contact, new_request
+from pyswarm.runtime.tls.joining import check_issued, connect_to_manager, new_key_and_csr
 from pyswarm.runtime.tls.wire import unpack_error
 from pyswarm.store import Store
 
@@ -46,7 +46,7 @@ class NotAMember(Exception):
 # -- a manager's own certificate
 
 
-def replayed(log: RecoveredLog) -> Store:
+def replay_log(log: RecoveredLog) -> Store:
     """Return the store that a manager's disk describes.
 
     The last entries may not be committed. That does no harm here, because even a root that never
@@ -60,7 +60,7 @@ def replayed(log: RecoveredLog) -> Store:
     return store
 
 
-async def self_signed(
+async def renew_from_store(
     current: Credentials, store: Store, now: float, external: SigningFunction | None
 ) -> Credentials:
     """Return new credentials from a manager's own store. Raises a ``SwarmError``."""
@@ -68,7 +68,7 @@ async def self_signed(
     node = store.node(node_id) if store.has_swarm else None
     if node is None or role_for(node) is not Role.MANAGER:
         raise Unavailable("this node's log does not list it as a manager")
-    swarm, (key, csr) = store.swarm, new_request()
+    swarm, (key, csr) = store.swarm, new_key_and_csr()
     identity, expiry_s = Identity(node_id, Role.MANAGER, swarm.id), swarm.spec.ca.node_cert_expiry
     chain = await issue(swarm.root_ca, csr, identity, now=now, expiry_s=expiry_s, external=external)
     renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
@@ -79,7 +79,7 @@ async def self_signed(
 # -- asking a manager
 
 
-async def from_managers(current: Credentials, addrs: Iterable[str]) -> Credentials:
+async def renew_from_managers(current: Credentials, addrs: Iterable[str]) -> Credentials:
     """Return new credentials from the first manager that grants them.
 
     Raises ``NotAMember``, or the last manager's ``SwarmError``.
@@ -87,16 +87,18 @@ async def from_managers(current: Credentials, addrs: Iterable[str]) -> Credentia
     last: SwarmError = Unavailable("no manager is known")
     for addr in addrs:
         try:
-            return await _from_manager(current, addr)
+            return await _renew_from_manager(current, addr)
         except SwarmError as problem:
             last = problem
     raise last
 
 
-async def _from_manager(current: Credentials, addr: str) -> Credentials:
-    own, (key, csr) = current.identity, new_request()
+async def _renew_from_manager(current: Credentials, addr: str) -> Credentials:
+    own, (key, csr) = current.identity, new_key_and_csr()
     proof = sign_bytes(current.key_pem, _PURPOSE + csr)
-    async with contact(addr, trusting_context(current.root_pem + current.coming_pem)) as manager:
+    async with connect_to_manager(
+        addr, joining_context(current.root_pem + current.coming_pem)
+    ) as manager:
         peer = manager.connection.identity
         if peer is None or not peer.is_manager or peer.swarm_id != own.swarm_id:
             raise Unavailable(f"the node at {addr} is not a manager of this swarm")
@@ -106,7 +108,7 @@ async def _from_manager(current: Credentials, addr: str) -> Credentials:
         is_final = isinstance(refusal, NotFound | PermissionDenied)
         raise NotAMember(peer, addr, refusal) if is_final else refusal
     renewed = Credentials(key, given.chain, given.root, given.coming, given.as_of)
-    check_given(renewed, own.node_id, own.swarm_id)
+    check_issued(renewed, own.node_id, own.swarm_id)
     return renewed
 
 
@@ -126,7 +128,7 @@ def authenticate(request: ExpiredCertificateRequest, own: Credentials, now: floa
     return identity
 
 
-def check_absent(store: Store, node_id: str) -> None:
+def check_no_session(store: Store, node_id: str) -> None:
     """Raise an error unless a node may use an expired certificate. A node with a session has a
     valid certificate, so the request would come from somebody else who has its old key."""
     if any(one.node_id == node_id for one in store.swarm.revoked):

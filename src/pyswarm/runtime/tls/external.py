@@ -22,10 +22,8 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Identity, Role, RootCAState
 
-SIGN_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
-NOBODY_SIGNS = (
-    "the swarm does not hold its root key, and this manager has no external CA to sign with"
-)
+SIGN_TIMEOUT_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
+NO_SIGNER = "the swarm does not hold its root key, and this manager has no external CA to sign with"
 
 
 class ExternalCAFailed(Unavailable):
@@ -77,11 +75,11 @@ async def issue(
     if root.key_pem is not None:
         return root.sign(csr, identity, now, expiry_s)
     if external is None:
-        raise Unavailable(NOBODY_SIGNS, hint="TlsNetwork(external_ca=…) on every manager")
-    return await ask(external, root, csr, identity, now=now, expiry_s=expiry_s)
+        raise Unavailable(NO_SIGNER, hint="TlsNetwork(external_ca=…) on every manager")
+    return await request_certificate(external, root, csr, identity, now=now, expiry_s=expiry_s)
 
 
-async def ask(
+async def request_certificate(
     external: SigningFunction,
     root: RootCA,
     csr: bytes,
@@ -94,11 +92,13 @@ async def ask(
     wanted = SigningRequest(csr, identity, tuple(names_of(identity)), expiry_s)
     chain = b""
     try:
-        with trio.fail_after(SIGN_S):
+        with trio.fail_after(SIGN_TIMEOUT_S):
             chain = await call_user(external, wanted, may_block=True)
         return root.accept(chain, csr, identity, now)
     except trio.TooSlowError:
-        raise ExternalCAFailed(f"the external CA did not answer within {SIGN_S:g} s") from None
+        raise ExternalCAFailed(
+            f"the external CA did not answer within {SIGN_TIMEOUT_S:g} s"
+        ) from None
     except (CertificateRejected, InvalidCertificate) as error:
         raise ExternalCAFailed(f"the external CA's certificate is refused: {error}") from None
     except SwarmError:
@@ -111,4 +111,6 @@ async def probe(external: SigningFunction, cert_pem: bytes, swarm_id: str, now: 
     """Check that the external CA signs for the root ``cert_pem``. Raises ``ExternalCAFailed``."""
     nobody = Identity("probe", Role.WORKER, swarm_id)
     csr = create_csr(create_key())
-    await ask(external, RootCA.load(cert_pem), csr, nobody, now=now, expiry_s=3600.0)
+    await request_certificate(
+        external, RootCA.load(cert_pem), csr, nobody, now=now, expiry_s=3600.0
+    )

@@ -33,7 +33,7 @@ from pyswarm.ioutil.shared_secret import (
 from pyswarm.node.formation import NoAnswer, PeerState
 from pyswarm.runtime.tls.connection import Connection, Refused
 from pyswarm.runtime.tls.exchange import FormAnswer, FormChallenge, FormOpen, FormQuestion
-from pyswarm.runtime.tls.joining import contact
+from pyswarm.runtime.tls.joining import connect_to_manager
 
 
 def new_secret() -> str:
@@ -68,7 +68,7 @@ async def ask_peer(
     body = json.dumps(question).encode()
     try:
         with plain_errors():
-            async with contact(addr, blind_context()) as peer:
+            async with connect_to_manager(addr, blind_context()) as peer:
                 certificate = peer.connection.channel.peer_certificate
                 challenge = await peer.ask(FormOpen(nonce), FormChallenge)
                 if not challenge.nonce:

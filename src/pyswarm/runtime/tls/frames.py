@@ -28,7 +28,7 @@ FRAGMENT_BYTES_MAX = 64 * 1024  # content of one fragment: some 5 ms on a slow l
 QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
 """The limit of queued bytes for one peer. Further messages are dropped."""
 
-PULSE_BYTES_MAX = 1024 * 1024
+HEARTBEAT_BYTES_MAX = 1024 * 1024
 """Additional room for heartbeats and votes, which are small, when the queue is full."""
 
 _HEADER = struct.Struct(">BBBxI")
@@ -65,7 +65,7 @@ class FrameReader:
         self._buffer += data
         messages = []
         while (fragment := self._next_fragment()) is not None:
-            message = self._take(*fragment)
+            message = self._add_fragment(*fragment)
             if message is not None:
                 messages.append(message)
         return messages
@@ -86,7 +86,7 @@ class FrameReader:
         del buffer[:end]
         return lane, flags, content
 
-    def _take(self, lane: int, flags: int, content: bytes) -> bytes | None:
+    def _add_fragment(self, lane: int, flags: int, content: bytes) -> bytes | None:
         part = self._parts[lane]
         if flags & _FIRST:
             if part is not None or len(content) < _TOTAL.size:
@@ -124,7 +124,7 @@ class SendQueue:
 
     def put(self, lane: Lane, message: bytes) -> bool:
         """Queue a message. Return False if there is no room."""
-        limit = self._limit + (PULSE_BYTES_MAX if lane is Lane.PULSE else 0)
+        limit = self._limit + (HEARTBEAT_BYTES_MAX if lane is Lane.HEARTBEAT else 0)
         if self.waiting_bytes and self.waiting_bytes + len(message) > limit:
             return False
         self._lanes[lane].append(message)
@@ -135,10 +135,10 @@ class SendQueue:
         """Return the next fragment to send; b"" if the queue is empty."""
         for lane, messages in enumerate(self._lanes):
             if messages:
-                return self._cut(lane, messages)
+                return self._cut_fragment(lane, messages)
         return b""
 
-    def _cut(self, lane: int, messages: deque[bytes]) -> bytes:
+    def _cut_fragment(self, lane: int, messages: deque[bytes]) -> bytes:
         message, start = messages[0], self._sent[lane]
         content = message[start : start + FRAGMENT_BYTES_MAX]
         end = start + len(content)
@@ -154,7 +154,7 @@ class SendQueue:
             self.waiting_bytes -= len(message)
         return _HEADER.pack(FRAME_VERSION, lane, flags, len(content)) + content
 
-    def take_whole(self) -> list[tuple[Lane, bytes]]:
+    def take_unsent(self) -> list[tuple[Lane, bytes]]:
         """Remove and return every message that has not been started."""
         taken = []
         for lane, messages in enumerate(self._lanes):

@@ -28,8 +28,8 @@ from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
 from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, Connection, Refused
-from pyswarm.runtime.tls.credentials import Credentials, trusting_context
-from pyswarm.runtime.tls.endpoint import why_broken
+from pyswarm.runtime.tls.credentials import Credentials, joining_context
+from pyswarm.runtime.tls.endpoint import describe_failure
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 
 T = TypeVar("T")
@@ -37,19 +37,20 @@ T = TypeVar("T")
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
 # how long joining continues without a leader before it fails: Docker's own limit
 NO_LEADER_S = 10.0
-ANSWER_S = 8.0  # the timeout of one manager, which may have to wait for the election of a leader
+# The timeout of one manager, which may have to wait for the election of a leader.
+RESPONSE_TIMEOUT_S = 8.0
 CONNECT_S = 3.0
 PAUSE_S = 0.3  # the pause between two rounds through all managers
 
 
-class Contact:
+class ManagerConnection:
     """A connection to one manager, for one request at a time."""
 
     def __init__(self, connection: Connection, answers: trio.MemoryReceiveChannel[Any]) -> None:
         self.connection = connection
         self._answers = answers
 
-    async def ask(self, question: Any, cls: type[T], within_s: float = ANSWER_S) -> T:
+    async def ask(self, question: Any, cls: type[T], within_s: float = RESPONSE_TIMEOUT_S) -> T:
         """Return the answer of this class. Raises ``Unavailable`` if none arrives."""
         self.connection.put(question)
         with trio.move_on_after(within_s):
@@ -67,7 +68,9 @@ class Contact:
 
 
 @asynccontextmanager
-async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact]:
+async def connect_to_manager(
+    remote: str, context: ssl.SSLContext
+) -> AsyncIterator[ManagerConnection]:
     """Connect to a manager as a node without a certificate. Raises ``Unavailable``."""
     address = split(remote)
     send, receive = trio.open_memory_channel[Any](8)
@@ -92,7 +95,7 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
         cause = (
             "timed out"
             if isinstance(problem, trio.TooSlowError)
-            else why_broken(remote, problem).reason
+            else describe_failure(remote, problem).reason
         )
         raise Unavailable(
             f"no manager answers at {remote}: {problem}", details={"cause": cause}
@@ -106,7 +109,7 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run)
         try:
-            yield Contact(connection, receive)
+            yield ManagerConnection(connection, receive)
         except SwarmError as error:
             refusal = error  # raised outside the nursery, to avoid an exception group
         finally:
@@ -122,7 +125,7 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
     Managers of older versions do not answer a request ``with_time``. Raises
     ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
     """
-    async with contact(remote, blind_context()) as manager:
+    async with connect_to_manager(remote, blind_context()) as manager:
         response = await manager.ask(RootRequest(with_time), RootResponse)
         token.check_root(response.root)
         leaf = manager.connection.channel.peer_certificate
@@ -147,11 +150,11 @@ async def pinned_root(remotes: Sequence[str], token: JoinToken) -> tuple[bytes, 
 
 
 async def join(
-    remotes: Sequence[str], root_pem: bytes, wanted: JoinRequest, key_pem: bytes
+    remotes: Sequence[str], root_pem: bytes, request: JoinRequest, key_pem: bytes
 ) -> tuple[JoinReply, Credentials]:
     """Join the swarm. Raises the manager's refusal, or ``Unavailable`` if none answered."""
     last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
-    context, began = trusting_context(root_pem), trio.current_time()
+    context, began = joining_context(root_pem), trio.current_time()
     with TrackedWrites():
         with trio.move_on_after(JOIN_TIMEOUT_S):
             while (
@@ -160,7 +163,7 @@ async def join(
             ):
                 for remote in remotes:
                     try:
-                        return await _ask_one(remote, context, wanted, key_pem)
+                        return await _ask_one(remote, context, request, key_pem)
                     except Unavailable as problem:
                         last_error = problem
                 await trio.sleep(PAUSE_S)
@@ -168,26 +171,26 @@ async def join(
 
 
 async def _ask_one(
-    remote: str, context: ssl.SSLContext, wanted: JoinRequest, key_pem: bytes
+    remote: str, context: ssl.SSLContext, request: JoinRequest, key_pem: bytes
 ) -> tuple[JoinReply, Credentials]:
-    async with contact(remote, context) as manager:
+    async with connect_to_manager(remote, context) as manager:
         peer = manager.connection.identity
         if peer is None or not peer.is_manager:
             raise Unavailable(f"the node at {remote} is not a manager")
         with write_attempt():
-            response = await manager.ask(wanted, JoinReply)
+            response = await manager.ask(request, JoinReply)
             if response.error is not None:
                 raise response.error
         credentials = Credentials(
             key_pem, response.chain, response.root, response.coming, response.as_of
         )
-        check_given(credentials, response.node_id, peer.swarm_id)
+        check_issued(credentials, response.node_id, peer.swarm_id)
         if response.swarm_id != peer.swarm_id or credentials.identity.role is not response.role:
             raise Unauthenticated("the certificate is not the one that the manager reported")
         return response, credentials
 
 
-def check_given(credentials: Credentials, node_id: str, swarm_id: str) -> None:
+def check_issued(credentials: Credentials, node_id: str, swarm_id: str) -> None:
     """Raise ``Unauthenticated`` unless the certificate belongs to that node and our key."""
     credentials.check(time.time())
     try:
@@ -199,7 +202,7 @@ def check_given(credentials: Credentials, node_id: str, swarm_id: str) -> None:
         raise Unauthenticated("the certificate belongs to another node")
 
 
-def new_request() -> tuple[bytes, bytes]:
+def new_key_and_csr() -> tuple[bytes, bytes]:
     """Return a new key, and the request for its certificate."""
     key = create_key(system_entropy)
     return key, create_csr(key)

@@ -33,7 +33,12 @@ from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import lock_key, unlock_key
 from pyswarm.errors import Unauthenticated
 from pyswarm.raft.records import damaged
-from pyswarm.runtime.tls.credentials import BLOB, Credentials, ForeignCertificate, fit
+from pyswarm.runtime.tls.credentials import (
+    BLOB,
+    Credentials,
+    ForeignCertificate,
+    key_matches_certificate,
+)
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, StateDirectory
 from pyswarm.storage.errors import MissingFile, disk_errors, read_errors
@@ -70,7 +75,9 @@ class CertificateStore(Protocol):
         """Store these credentials without blocking the event loop."""
         ...
 
-    async def follow(self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]) -> bool:
+    async def rewrap_key(
+        self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
+    ) -> bool:
         """Encrypt the key with ``kek``, and call ``rewrap``, which does the same for the data keys;
         return its result."""
         ...
@@ -106,7 +113,9 @@ class CertificateRecord:
         self.put(credentials)
         await self._state.flush()
 
-    async def follow(self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]) -> bool:
+    async def rewrap_key(
+        self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
+    ) -> bool:
         return await rewrap()
 
     def forget(self) -> None:
@@ -135,7 +144,7 @@ class CertificateFiles:
         with read_errors():
             names = self._files.list(self.path)
             if KEY not in names:
-                return self._migrate_from_record(was_here=CERTIFICATE in names)
+                return self._migrate_from_record(has_certificate=CERTIFICATE in names)
             for name in (ROOT, CERTIFICATE):
                 if name not in names and f".{name}" not in names:
                     raise MissingFile(name)
@@ -148,12 +157,12 @@ class CertificateFiles:
         self._key_pem = key
         return found
 
-    def _migrate_from_record(self, *, was_here: bool) -> Credentials | None:
+    def _migrate_from_record(self, *, has_certificate: bool) -> Credentials | None:
         """Move the credentials from the node's records, where a hot backup stores them, to
         files."""
         blob = self._state.load(BLOB)
         if blob is None:
-            if was_here:  # the certificate is renamed into place after the key was written
+            if has_certificate:  # the certificate is renamed into place after the key was written
                 raise MissingFile(KEY)
             return None
         credentials = Credentials.from_bytes(blob)
@@ -180,7 +189,7 @@ class CertificateFiles:
     def _read_key(self) -> tuple[bytes, str]:
         """Return the decrypted key and the name of its file."""
         for name in (KEY, NEXT_KEY):
-            key = _opened(self._read(name), self._ring.kek)
+            key = _decrypt_key(self._read(name), self._ring.kek)
             if key is not None:
                 return key, name
         raise damaged(KEY, 0, "the unlock key that opens the data keys does not decrypt it")
@@ -199,7 +208,7 @@ class CertificateFiles:
     def _matching_certificate(self, key: bytes) -> bytes:
         for name in (CERTIFICATE, NEXT_CERTIFICATE):
             chain = self._read(name)
-            if chain and fit(key, chain):
+            if chain and key_matches_certificate(key, chain):
                 return chain
         raise ForeignCertificate(f"{KEY} is not the key of {CERTIFICATE}")
 
@@ -228,7 +237,9 @@ class CertificateFiles:
         async with self._lock:
             await trio.to_thread.run_sync(self.put, credentials)
 
-    async def follow(self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]) -> bool:
+    async def rewrap_key(
+        self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
+    ) -> bool:
         """Encrypt the key with the unlock key of the data keys. Raises ``DiskFull`` and
         ``WriteFailed``."""
         async with self._lock:
@@ -247,7 +258,7 @@ class CertificateFiles:
 
     def _write_next_key(self, kek: UnlockKey | None, is_first: bool) -> None:
         with disk_errors(WHAT):
-            self._write_key(self._key_pem, kek, NEXT_KEY, laid_open=is_first)
+            self._write_key(self._key_pem, kek, NEXT_KEY, was_unencrypted=is_first)
 
     def _finish_key_change(self, is_rewrapped: bool) -> None:
         with disk_errors(WHAT):
@@ -257,12 +268,12 @@ class CertificateFiles:
                 remove_file(self._files, self.path / NEXT_KEY)
 
     def _write_key(
-        self, key: bytes, kek: UnlockKey | None, name: str, *, laid_open: bool = False
+        self, key: bytes, kek: UnlockKey | None, name: str, *, was_unencrypted: bool = False
     ) -> None:
         text = key
         if kek is not None:
             head = f"kek-version: {self._ring.kek_version}\n"
-            if laid_open or self.was_unencrypted:
+            if was_unencrypted or self.was_unencrypted:
                 head += f"{WAS_UNENCRYPTED}\n"
             text = head.encode() + lock_key(key, kek.text.encode())
         replace_file(self._files, self.path / name, text)
@@ -285,7 +296,7 @@ class CertificateFiles:
         self.was_unencrypted = False
 
 
-def _opened(text: bytes, kek: UnlockKey | None) -> bytes | None:
+def _decrypt_key(text: bytes, kek: UnlockKey | None) -> bytes | None:
     """Return the decrypted key, or None if ``kek`` does not decrypt it."""
     if b"ENCRYPTED" not in text:
         return text or None
@@ -295,6 +306,6 @@ def _opened(text: bytes, kek: UnlockKey | None) -> bytes | None:
         return None
 
 
-def files_of(state_dir: Path) -> list[Path]:
+def certificate_files(state_dir: Path) -> list[Path]:
     """Return the certificate files of a stopped node's directory, for a copy of it."""
     return sorted(path for path in (state_dir / DIRECTORY).glob("*") if path.is_file())

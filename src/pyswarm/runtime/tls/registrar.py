@@ -39,7 +39,12 @@ from pyswarm.errors import (
 from pyswarm.model import Identity, Swarm, TLSInfo
 from pyswarm.model.session import SessionRefused
 from pyswarm.node import FromExecutor, FromPeer
-from pyswarm.node.certificate_policy import needs_another, objection, own_node, role_for
+from pyswarm.node.certificate_policy import (
+    needs_new_certificate,
+    own_node,
+    rejection_reason,
+    role_for,
+)
 from pyswarm.node.join import JOINED_AND_REMOVED
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.messages import JoinReply, JoinRequest
@@ -53,11 +58,11 @@ from pyswarm.runtime.tls.exchange import (
     ExpiredCertificateRequest,
 )
 from pyswarm.runtime.tls.external import issue
-from pyswarm.runtime.tls.joining import check_given, new_request
+from pyswarm.runtime.tls.joining import check_issued, new_key_and_csr
 from pyswarm.runtime.tls.keyfiles import CertificateStore
 from pyswarm.runtime.tls.wire import pack_error, unpack_error
 
-ANSWERING_MAX = 64
+CONCURRENT_REQUESTS_MAX = 64
 """The limit of concurrent certificate requests. Signing takes about 0.3 ms; waiting for the leader
 takes longer."""
 
@@ -114,7 +119,7 @@ class Registrar:
         if self._node.machine.manager is None:
             self._refuse(addr, request.request_id, Unavailable(NOT_A_MANAGER))
             return
-        while len(self._joining) >= ANSWERING_MAX:
+        while len(self._joining) >= CONCURRENT_REQUESTS_MAX:
             del self._joining[next(iter(self._joining))]  # the oldest was never answered
         self._joining[request.request_id] = request
         description = attrs.evolve(request.description, tls=TLSInfo())
@@ -146,7 +151,10 @@ class Registrar:
 
     @property
     def _is_full(self) -> bool:
-        return self._pending_requests >= ANSWERING_MAX or self._nursery.cancel_scope.cancel_called
+        return (
+            self._pending_requests >= CONCURRENT_REQUESTS_MAX
+            or self._nursery.cancel_scope.cancel_called
+        )
 
     def _on_message(
         self, identity: Identity | None, addr: str, request: CertificateRequest
@@ -189,14 +197,14 @@ class Registrar:
             self._nursery.start_soon(run)
 
     async def _renew(self, identity: Identity, request: CertificateRequest) -> CertificateResponse:
-        return await self.give(await self._current_store(), identity.node_id, request)
+        return await self.issue_for_member(await self._current_store(), identity.node_id, request)
 
     async def _replace_expired(self, request: ExpiredCertificateRequest) -> CertificateResponse:
         own, now = self._endpoint.credentials, self._node.clock.realtime()
         node_id = expiry.authenticate(request, own, now).node_id
         store = await self._current_store()
-        expiry.check_absent(store, node_id)
-        return await self.give(store, node_id, CertificateRequest(0, request.csr))
+        expiry.check_no_session(store, node_id)
+        return await self.issue_for_member(store, node_id, CertificateRequest(0, request.csr))
 
     async def _current_store(self) -> Any:
         if self._node.machine.manager is None:
@@ -228,7 +236,7 @@ class Registrar:
             as_of=store.as_of,
         )
 
-    async def give(
+    async def issue_for_member(
         self, store: Any, node_id: str, wanted: CertificateRequest
     ) -> CertificateResponse:
         """Return a member's next certificate. Raises ``NotFound`` and ``Unavailable``."""
@@ -306,9 +314,9 @@ class Renewer:
                 continue
             forced = False
             try:
-                await self.follow()
+                await self.follow_trust()
                 is_unusable = self._is_unusable(clock.realtime())
-                forced = is_unusable or self._is_forced()
+                forced = is_unusable or self._must_renew_early()
                 if not renewal.is_due(clock.realtime(), forced=forced):
                     continue
                 if is_unusable:
@@ -316,7 +324,7 @@ class Renewer:
                     continue
                 if forced:
                     await trio.sleep(FORCED_RENEWAL_DELAY_S)
-                    await self.follow()
+                    await self.follow_trust()
                 await self.renew()
             except (SwarmError, OSError) as problem:  # such as no free file descriptor
                 renewal.failed(clock.realtime(), forced=forced)
@@ -338,10 +346,12 @@ class Renewer:
         if machine.manager is not None:
             now, external = self._node.clock.realtime(), self._endpoint.external_ca
             with suppress(SwarmError):  # another manager may be able to sign
-                renewed = await expiry.self_signed(current, machine.manager.store, now, external)
+                renewed = await expiry.renew_from_store(
+                    current, machine.manager.store, now, external
+                )
         others = [one.addr for one in machine.managers if one.node_id != machine.node_id]
         try:
-            await self._adopt(renewed or await expiry.from_managers(current, others))
+            await self._adopt(renewed or await expiry.renew_from_managers(current, others))
         except expiry.NotAMember as answer:
             # The machine decides whether that means removal, as for any refused session.
             refused = SessionRefused("", answer.refusal.code, answer.refusal.message)
@@ -349,16 +359,18 @@ class Renewer:
             raise answer.refusal from None
         self._schedule_renewal()
 
-    def _is_forced(self) -> bool:
+    def _must_renew_early(self) -> bool:
         """Return whether the certificate must be renewed early."""
         node = own_node(self._node.machine)
         if node is None:
             return False
         if self._store.was_unencrypted and self._node.machine.manager is not None:
             return True
-        return needs_another(node, self._endpoint.identity.role, is_outdated=self._is_outdated)
+        return needs_new_certificate(
+            node, self._endpoint.identity.role, is_outdated=self._is_outdated
+        )
 
-    async def follow(self) -> None:
+    async def follow_trust(self) -> None:
         """Trust the roots that the leader names, and report this node's certificate to it."""
         agent, credentials = self._node.machine.agent, self._endpoint.credentials
         trust = credentials.trust.told(agent.trust)
@@ -373,20 +385,22 @@ class Renewer:
 
     async def renew(self) -> None:
         """Renew key and certificate. Raises a ``SwarmError``, and then keeps the old pair."""
-        key, csr = new_request()
+        key, csr = new_key_and_csr()
         current = self._endpoint.credentials
         if self._node.machine.manager is not None and self._signs_itself():
             store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
             request = CertificateRequest(self._number, csr)
-            response = await self._registrar.give(store, self._node.machine.node_id, request)
+            response = await self._registrar.issue_for_member(
+                store, self._node.machine.node_id, request
+            )
         else:
-            response = await self._ask(csr)
+            response = await self._request_certificate(csr)
         as_of = max(current.as_of, response.as_of)
         credentials = attrs.evolve(current, key_pem=key, chain_pem=response.chain, as_of=as_of)
         trusted = current.root_pem, current.coming_pem
         roots = response.root, response.coming
-        check_given(credentials, current.identity.node_id, current.identity.swarm_id)
-        problem = objection(self._node.machine, credentials.identity.role, roots, trusted)
+        check_issued(credentials, current.identity.node_id, current.identity.swarm_id)
+        problem = rejection_reason(self._node.machine, credentials.identity.role, roots, trusted)
         if problem is not None:
             raise Unavailable(problem)
         await self._adopt(credentials)
@@ -397,7 +411,7 @@ class Renewer:
         certificate has the manager role."""
         return self._endpoint.identity.is_manager
 
-    async def _ask(self, csr: bytes) -> CertificateResponse:
+    async def _request_certificate(self, csr: bytes) -> CertificateResponse:
         last_error: SwarmError = Unavailable("no manager is known")
         own = self._node.machine.node_id
         for manager in self._node.machine.managers:

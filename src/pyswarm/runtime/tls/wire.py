@@ -61,7 +61,7 @@ class Lane(IntEnum):
     An agent relies on the order within its session, so a whole session uses one lane.
     """
 
-    PULSE = 0
+    HEARTBEAT = 0
     """Raft's heartbeats, votes and reads. They are small, and a delay can cause an election."""
     LOG = 1
     """Entries and their acknowledgements."""
@@ -104,13 +104,13 @@ def register(
     assert number not in _by_number and cls not in _by_class, (
         f"{cls.__name__} is already registered"
     )
-    choose = lane if callable(lane) else _always(lane)
+    choose = lane if callable(lane) else _constant_lane(lane)
     kind = Kind(number, cls, sender, choose, encode, decode or checked_decoder(cls))
     _by_number[number] = kind
     _by_class[cls] = kind
 
 
-def _always(lane: Lane) -> Choose:
+def _constant_lane(lane: Lane) -> Choose:
     return lambda _: lane
 
 
@@ -241,8 +241,8 @@ def _decode_reply(content: Any) -> ForwardReply:
     return ForwardReply(check_plain(number, int), answer, unpack_error(error))
 
 
-def _encode_request(asked: ForwardRequest) -> Any:
-    return (asked.number, wire.encode(asked.request))
+def _encode_request(request: ForwardRequest) -> Any:
+    return (request.number, wire.encode(request.request))
 
 
 def _decode_request(content: Any) -> ForwardRequest:
@@ -254,7 +254,7 @@ def _raft_lane(packet: RaftPacket) -> Lane:
     if isinstance(packet.message, message.InstallSnapshot):
         return Lane.BULK
     is_entries = isinstance(packet.message, (message.AppendEntries, message.AppendReply))
-    return Lane.LOG if is_entries else Lane.PULSE
+    return Lane.LOG if is_entries else Lane.HEARTBEAT
 
 
 def _decode_raft(content: Any) -> RaftPacket:

@@ -26,7 +26,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.policies import policy_of
 from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
-from pyswarm.node.rebalancing import better_places
+from pyswarm.node.rebalancing import plan_moves
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.services import changed
 from pyswarm.sim.world import SimulatedHost
@@ -92,7 +92,7 @@ class ContentionWorkload(PolicyWorkload):
         return changed(service, task=attrs.evolve(service.spec.task, resources=resources))
 
     def _rebalance(self, store: Store) -> Any:
-        moves = better_places(store, now=store.stamp)
+        moves = plan_moves(store, now=store.stamp)
         return MoveTasks(tuple((one.task_id, one.target_id) for one in moves)) if moves else None
 
 

@@ -25,7 +25,7 @@ from pyswarm.model.requests import (
     RequestScope,
 )
 from pyswarm.node import Published
-from pyswarm.node.locks import HELD_SHARE, RENEW_SHARE
+from pyswarm.node.locks import HOLD_FRACTION, RENEW_FRACTION
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.world import SimulatedHost, World
@@ -55,7 +55,7 @@ class _Caller:
     def is_alive(self, now: float) -> bool:
         """Return whether the caller still relies on its lease, by its own clock."""
         elapsed = (now - self.renewed_at) * self.clock_rate
-        return not self.has_ended and elapsed < self.ttl * HELD_SHARE
+        return not self.has_ended and elapsed < self.ttl * HOLD_FRACTION
 
 
 class LocksWorkload(Workload):
@@ -148,7 +148,7 @@ class LocksWorkload(Workload):
 
         if sent_at >= caller.paused_until:
             self._send(caller, RenewLock(caller.id), answered)
-        world.at(caller.ttl * RENEW_SHARE, lambda: self._renew(caller))
+        world.at(caller.ttl * RENEW_FRACTION, lambda: self._renew(caller))
 
     def _release(self, store: Store) -> None:
         if living := self._living():

@@ -43,7 +43,7 @@ from pyswarm.model import (
 from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
 from pyswarm.model.requests import CreateService, MoveTasks
 from pyswarm.node import Published
-from pyswarm.node.rebalancing import better_places
+from pyswarm.node.rebalancing import plan_moves
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Change, Commit, Store
@@ -136,7 +136,7 @@ class PlacementWorkload(Workload):
         return changed(service, task=task)
 
     def _rebalance(self, store: Store) -> Any:
-        moves = better_places(store, now=store.stamp)
+        moves = plan_moves(store, now=store.stamp)
         return MoveTasks(tuple((one.task_id, one.target_id) for one in moves)) if moves else None
 
     def unsettled(self, store: Store) -> list[str]:

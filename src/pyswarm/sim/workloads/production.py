@@ -28,7 +28,7 @@ from pyswarm.model import (
     UpdateConfig,
 )
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
-from pyswarm.node.stacks import ChosenVersion, steps_to, with_chosen_versions
+from pyswarm.node.stacks import ChosenVersion, deployment_steps, with_chosen_versions
 from pyswarm.secretstore import Kind
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node, forced
 from pyswarm.sim.world import SimulatedHost
@@ -85,7 +85,7 @@ class ProductionWorkload(Workload):
             for name, spec in stack.services.items()
         }
         at_once = attrs.evolve(stack, after={})
-        return Together((*first, *steps_to(store, at_once, services, chosen, prune=False)))
+        return Together((*first, *deployment_steps(store, at_once, services, chosen, prune=False)))
 
     def _add_or_remove(self, store: Store) -> Any:
         """Scale a service to the file's number of replicas, or one more or fewer."""

@@ -30,12 +30,12 @@ from pyswarm.model import (
     UpdateConfig,
 )
 from pyswarm.model.requests import Together
-from pyswarm.node.stack_undo import inverse, rollback_of
+from pyswarm.node.stack_undo import inverse_steps, rollback_request
 from pyswarm.node.stacks import (
     ChosenVersion,
     deployed_stacks,
+    deployment_steps,
     next_name,
-    steps_to,
     with_chosen_versions,
 )
 from pyswarm.secretstore import Kind
@@ -80,8 +80,8 @@ class StackWorkload(Workload):
         wanted = {
             one: with_chosen_versions(store, spec, chosen) for one, spec in stack.services.items()
         }
-        steps = steps_to(store, stack, wanted, chosen, prune=True)
-        return Together(steps, name, inverse(store, steps))
+        steps = deployment_steps(store, stack, wanted, chosen, prune=True)
+        return Together(steps, name, inverse_steps(store, steps))
 
     def _part(self, stack: str, part: str, labels: dict[str, str], place: int) -> ServiceSpec:
         container = ContainerSpec(
@@ -103,7 +103,7 @@ class StackWorkload(Workload):
     def _take_back(self, store: Store) -> Any:
         """Roll a stack back to what it was before its last deployment."""
         try:
-            return rollback_of(store, self._rng.choice(NAMES))
+            return rollback_request(store, self._rng.choice(NAMES))
         except FailedPrecondition:
             return None
 

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.runtime.tls.frames import (
     FRAGMENT_BYTES_MAX,
-    PULSE_BYTES_MAX,
+    HEARTBEAT_BYTES_MAX,
     QUEUE_BYTES_MAX,
     FrameReader,
     SendQueue,
@@ -22,7 +22,7 @@ def test_heartbeat_overtakes_queued_bulk_data(busy: Lane) -> None:
     for number in range(50):
         heard = reader.feed(queue.next_fragment())
         assert heard == []
-        assert queue.put(Lane.PULSE, b"beat %d" % number)
+        assert queue.put(Lane.HEARTBEAT, b"beat %d" % number)
         assert reader.feed(queue.next_fragment()) == [b"beat %d" % number]
 
 
@@ -35,9 +35,9 @@ def test_send_queue_is_bounded_but_has_room_for_heartbeats() -> None:
     assert taken * 1_000_000 <= QUEUE_BYTES_MAX < (taken + 1) * 1_000_000
     assert not queue.put(Lane.LOG, b"x" * 1_000_000)
     beats = 0
-    while queue.put(Lane.PULSE, b"x" * 100_000):
+    while queue.put(Lane.HEARTBEAT, b"x" * 100_000):
         beats += 1
-    assert queue.waiting_bytes <= QUEUE_BYTES_MAX + PULSE_BYTES_MAX
+    assert queue.waiting_bytes <= QUEUE_BYTES_MAX + HEARTBEAT_BYTES_MAX
     assert beats >= 10
     reader, whole = FrameReader(), 0
     while fragment := queue.next_fragment():

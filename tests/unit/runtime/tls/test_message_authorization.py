@@ -36,7 +36,7 @@ from pyswarm.node.messages import (
     StopNotice,
 )
 from pyswarm.raft.message import VoteRequest
-from pyswarm.runtime.location import refusals
+from pyswarm.runtime.location import refusal_logger
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.tls import connection, wire
 from pyswarm.runtime.tls.exchange import (
@@ -169,7 +169,7 @@ async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.Mo
     kind = wire.kind_of(Heartbeat).number
     told: list[tuple[str, str, dict[str, Any]]] = []
     async with peers(Peer("a"), Peer("w", Role.WORKER)) as (a, member):
-        a.door.on_refused = refusals(lambda *said: told.append(said))
+        a.door.on_refused = refusal_logger(lambda *said: told.append(said))
         newer = msgpack.packb((wire.WIRE_VERSION, kind, {0: "s", 99: "later"}))
         for count in (1, 2):
             with monkeypatch.context() as patched:
@@ -182,7 +182,7 @@ async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.Mo
     assert fields["node"] == "w"
     assert fields["error"] == "malformed Heartbeat: Heartbeat: unknown field 99"
     assert fields["hint"] == "this was written by a newer version of pyswarm"
-    refusals(lambda *said: told.append(said))("garbage", {"node": "", "error": "noise"})
+    refusal_logger(lambda *said: told.append(said))("garbage", {"node": "", "error": "noise"})
     assert told[-1][1] == "debug"
 
 

@@ -134,10 +134,10 @@ async def test_older_roots_do_not_replace_newer_ones_after_a_restart() -> None:
     async with meeting() as (_, member):
         newer = Trust(ROOT.cert_pem, coming, as_of=(20.0, 9))
         member.agent.trust = newer
-        await member.renewer.follow()
+        await member.renewer.follow_trust()
         assert member.door.credentials.trust == newer
         member.agent.trust = Trust(ROOT.cert_pem, as_of=(20.0, 8))
-        await member.renewer.follow()
+        await member.renewer.follow_trust()
         kept = member.store.load()
         assert kept is not None
         assert kept.trust == member.door.credentials.trust == newer
@@ -148,5 +148,5 @@ async def test_roots_older_than_the_certificate_are_ignored() -> None:
     async with meeting() as (signer, member):
         await renewed(signer, member, Role.WORKER, as_of=(20.0, 9))
         member.agent.trust = Trust(ROOT.cert_pem, RootCA.create(NOW).cert_pem, as_of=(20.0, 8))
-        await member.renewer.follow()
+        await member.renewer.follow_trust()
         assert member.door.credentials.trust == Trust(ROOT.cert_pem, as_of=(20.0, 9))

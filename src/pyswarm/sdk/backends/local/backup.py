@@ -17,7 +17,14 @@ from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.record import RECORD
 from pyswarm.node.snapshots import SnapshotTaker
 from pyswarm.raft import HardState
-from pyswarm.runtime.backup import NOTE, Backup as Backup, Image, copy_files, verify, write_image
+from pyswarm.runtime.backup import (
+    MANIFEST_FILE,
+    Backup as Backup,
+    Image,
+    copy_files,
+    verify,
+    write_image,
+)
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import open_disk
 from pyswarm.runtime.recovery import Resuming, make_new_cluster
@@ -128,7 +135,7 @@ async def restore(
 def check_source(source: Path) -> None:
     """Check a backup by its ``backup.json``. The copied directory of a stopped manager has none and
     is checked on reading."""
-    if (source / NOTE).exists() or not (source / "keys").exists():
+    if (source / MANIFEST_FILE).exists() or not (source / "keys").exists():
         verify(source)
 
 

@@ -46,15 +46,15 @@ from pyswarm.node.formation import (
     Survey,
     Wait,
     check_member,
-    explain_silence,
     lacks_leader,
     member_state,
     peers_found,
     states_of,
+    unanswered_peers_error,
 )
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.runtime import bootstrap
-from pyswarm.runtime.bootstrap import Prepared, Settings
+from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.peers import PeerList
@@ -127,7 +127,7 @@ class Replica:
         unlimited._timeout = math.inf
         return unlimited
 
-    async def prepare(self) -> Prepared:
+    async def prepare(self) -> PreparedNode:
         """Return the node, once it is known which swarm it belongs to."""
         now = trio.current_time()
         self._deadline, self._report_at = now + self._timeout, now + REPORT_AFTER_S
@@ -168,7 +168,7 @@ class Replica:
 
     # -- before the node runs
 
-    async def _try_prepare(self) -> Prepared | None:
+    async def _try_prepare(self) -> PreparedNode | None:
         """Reopen the node, create a swarm or join one. Return None if the managers that answered
         could not be joined."""
         state_dir, how = self.settings.state, self._how
@@ -176,7 +176,7 @@ class Replica:
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
             how = Resuming()  # the key would lock a new directory
         disk, recovered = await bootstrap.reopen_disk(state_dir, how)
-        record = None if recovered.is_unfounded else recovered.record
+        record = None if recovered.is_init_unfinished else recovered.record
         if record is not None:
             try:
                 settings = await self._reopening_settings(disk, record)
@@ -267,7 +267,7 @@ class Replica:
         """Return whether this replica is the first entry of a list whose peers start one by one,
         or None if they do not."""
         peers = self._peers
-        if peers.is_one_name or self._policy.bootstrap_expect >= peers.managers:
+        if peers.is_single_dns_name or self._policy.bootstrap_expect >= peers.managers:
             return None
         addrs, _ = await attrs.evolve(peers, entries=peers.entries[:1]).resolve()
         return _find_run(survey, formation.own.run) in addrs or any(map(peers.is_own, addrs))
@@ -276,7 +276,9 @@ class Replica:
         """Return whether ``peers`` covers this replica, as far as is known without a survey."""
         peers = self._peers
         is_named = peers.has_host(self.settings.name or socket.gethostname())
-        return peers.is_one_name or is_named or addr in listed or any(map(peers.is_own, listed))
+        return (
+            peers.is_single_dns_name or is_named or addr in listed or any(map(peers.is_own, listed))
+        )
 
     def _set_listed(self, is_listed: bool) -> None:
         self._policy = attrs.evolve(self._policy, is_listed=is_listed)
@@ -349,7 +351,7 @@ class Replica:
             survey, _ = await self._survey(member)
             self._note_waiting(
                 check_member(self._own, survey)
-                or explain_silence(survey)
+                or unanswered_peers_error(survey)
                 or PeerUnreachable(f"waiting for {awaited}")
             )
 
@@ -395,7 +397,7 @@ class Replica:
         leader = next((addr for addr, one in states_of(all_answers).items() if one.is_leader), None)
         if leader is None:
             self._note_waiting(
-                explain_silence(all_answers) or PeerUnreachable("waiting for a leader")
+                unanswered_peers_error(all_answers) or PeerUnreachable("waiting for a leader")
             )
             return not self._is_new  # a restart must not depend on the secret
         managers = self._policy.managers if self._policy.is_listed else 0
@@ -453,11 +455,11 @@ def _checked_policy(
     expect = peers.managers if expect is None else expect
     if type(expect) is not int or expect < 1:
         raise InvalidArgument(f"bootstrap_expect must be a positive integer, not {shown(expect)}")
-    if expect > len(peers.entries) and not peers.is_one_name:
+    if expect > len(peers.entries) and not peers.is_single_dns_name:
         raise InvalidArgument(
             f"bootstrap_expect is {expect}, but there are only {len(peers.entries)} peers"
         )
-    is_elastic = peers.is_one_name if elastic is None else elastic
+    is_elastic = peers.is_single_dns_name if elastic is None else elastic
     return ReplicaPolicy(peers.managers, expect, is_elastic, availability=settings.availability)
 
 

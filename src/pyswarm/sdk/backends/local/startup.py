@@ -25,8 +25,8 @@ from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription
 from pyswarm.node import FromExecutor
 from pyswarm.runtime import callers
-from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Settings, described
-from pyswarm.runtime.commit_hint import keep_commit_hint, restore_commit_hint
+from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, PreparedNode, Settings, described
+from pyswarm.runtime.commit_hint import restore_commit_hint, save_commit_hints
 from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
@@ -79,7 +79,7 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
     callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
     _check_clock(settings)
     check_node_can_run()
-    prepared: Prepared = await prepare()
+    prepared: PreparedNode = await prepare()
     try:
         restore_commit_hint(prepared.machine, prepared.disk)
         async with (
@@ -97,7 +97,7 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
             describe = partial(described, settings, prepared.executor)
             nursery.start_soon(keep_described, node, describe, SelfCheck(node, prepared.executor))
             if prepared.disk.is_lasting:
-                nursery.start_soon(keep_commit_hint, node, prepared.disk)
+                nursery.start_soon(save_commit_hints, node, prepared.disk)
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
