@@ -190,7 +190,7 @@ async def whisper(port: int, message: Any) -> None:
     """Say one thing on a line of its own, and hang up."""
     tcp = await trio.open_tcp_stream("127.0.0.2", port)
     line = connection.Connection(Channel(tcp, blind_context()), dialed=True)
-    await line.begin(Hello(), now=0.0)
+    await line.handshake(Hello(), now=0.0)
     line.put(message)
     await line._write_waiting()
     line.close()
