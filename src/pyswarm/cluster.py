@@ -480,8 +480,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
         change with its reason. If the rule raises, this is logged and the service stays as it is.
         """
-        how = sdk.scaling.Scaling(rule, min, max, cooldown, every)
-        block = sdk.scaling.autoscaled(self.services, service, how)
+        options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
+        block = sdk.scaling.autoscale(self.services, service, options)
         return Startable("Autoscaler", block, self._backend.loop)
 
     @checks_keywords
@@ -610,7 +610,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
         after ``timeout`` seconds; the swarm then continues by itself.
         """
-        return await sdk.rebalanced(
+        return await sdk.rebalance(
             self._member, services, max_moves, dry_run=dry_run, timeout=timeout
         )
 
@@ -707,7 +707,7 @@ def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cl
     cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
     block: AbstractAsyncContextManager[Backend]
     if arguments.pop("own_process", False):
-        block = sdk.NodeProcess(constructor, arguments, shared=shared).connected()
+        block = sdk.ProcessSupervisor(constructor, arguments, shared=shared).connected()
     else:
         plan = sdk.constructors.plan(constructor, arguments)
         if shared:

@@ -284,6 +284,7 @@ NAMES = {
     ),
     "runtime.containers.find_engine": "docker.client.find_engine",
     "runtime.daemon.HostVerbs": "daemon.HostMethods",
+    "runtime.daemon.memory.Addresses": "daemon.saved_addresses.SavedAddresses",
     "runtime.daemon.memory.Memory": "daemon.saved_addresses.AddressFile",
     "runtime.executors.honours.Honour": "executors.field_support.Support",
     "runtime.front.backup": "sdk.swarm.backup",

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Locked
-from pyswarm.daemon.saved_addresses import Addresses, AddressFile
+from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model.policies import Policy, policy_of
@@ -210,7 +210,9 @@ async def test_stored_raft_group_opens_and_accepts_proposals(stored: Path) -> No
 async def test_stored_volumes_logs_and_addresses_are_kept(stored: Path) -> None:
     """Volumes and logs outlive the node; a daemon knows where it listened."""
     state = stored / "processes"
-    assert AddressFile(state).load() == Addresses(listen="127.0.0.1:2377", advertise="192.0.2.1")
+    assert AddressFile(state).load() == SavedAddresses(
+        listen="127.0.0.1:2377", advertise="192.0.2.1"
+    )
     async with Cluster.open(state, name="processes") as node:
         await node.wait_ready(timeout=WAIT_S)
         diary = await node.services.get("diary")

@@ -36,10 +36,10 @@ from pyswarm.model.strings import trimmed
 
 SCHEME = "unix://"
 
-BROKEN = "the connection to the daemon was lost"
+CONNECTION_LOST = "the connection to the daemon was lost"
 
 
-class _Question:
+class _PendingCall:
     """A call that waits for its answer."""
 
     def __init__(self, op: Op, data: bytes, is_write: bool) -> None:
@@ -60,13 +60,14 @@ class Connection:
     ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.
     """
 
-    def __init__(self, *, repeats_calls: bool = False, lost: str = BROKEN) -> None:
+    def __init__(self, *, repeats_calls: bool = False, lost: str = CONNECTION_LOST) -> None:
         self._lost = lost
         self._repeats_calls = repeats_calls
-        self._questions: dict[int, _Question] = {}
-        self._streams: set[int] = set()  # that the present or the next daemon knows
-        self._next = 0
-        self._out: trio.MemorySendChannel[bytes] | None = None  # to the present socket
+        self._pending: dict[int, _PendingCall] = {}
+        # The streams that are open on the present daemon, or will be on the next.
+        self._streams: set[int] = set()
+        self._next_number = 0
+        self._outgoing: trio.MemorySendChannel[bytes] | None = None  # to the present socket
         self._needs_socket = trio.Event()
         self._is_closed = False
         self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
@@ -86,7 +87,7 @@ class Connection:
 
     # -- frames
 
-    def ask(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
+    def send_call(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
         """Send a call; :meth:`answer` returns its outcome. Calls arrive in order.
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
@@ -96,60 +97,60 @@ class Connection:
         if op == Op.TAKE and number not in self._streams:
             raise Unavailable(self._lost, hint="open the stream again")
         if not number:
-            self._next += 1
-            number = self._next
+            self._next_number += 1
+            number = self._next_number
         try:
             data = msgpack.packb([op, number, *content])
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
         CALL_BYTES.check(len(data))
-        question = self._questions[number] = _Question(op, data, is_write)
+        pending = self._pending[number] = _PendingCall(op, data, is_write)
         if op == Op.OPEN:
             self._streams.add(number)
-        self._post(question)
+        self._enqueue(pending)
         return number
 
-    def _post(self, question: _Question) -> None:
-        if self._out is None:
+    def _enqueue(self, pending: _PendingCall) -> None:
+        if self._outgoing is None:
             self._needs_socket.set()
         else:
-            if question.sent_at is None:
-                question.sent_at = boot_time()
-            question.answer = None  # a deferred error says nothing about this attempt
-            question.formats.append(self.peer_format)
-            self._out.send_nowait(question.data)
+            if pending.sent_at is None:
+                pending.sent_at = boot_time()
+            pending.answer = None  # a deferred error says nothing about this attempt
+            pending.formats.append(self.peer_format)
+            self._outgoing.send_nowait(pending.data)
 
-    async def answer(self, number: int, *, takes_back: bool = True) -> list[Any]:
-        """Wait for the outcome. Cancelling the wait cancels the call, unless ``takes_back`` is
+    async def answer(self, number: int, *, cancels_call: bool = True) -> list[Any]:
+        """Wait for the outcome. Cancelling the wait cancels the call, unless ``cancels_call`` is
         false: then the caller may wait again."""
-        question = self._questions[number]
+        pending = self._pending[number]
         try:
-            await question.answered.wait()
+            await pending.answered.wait()
         except trio.Cancelled:
-            if takes_back:
-                self.tell(Op.CANCEL, number)
+            if cancels_call:
+                self.send_notice(Op.CANCEL, number)
             raise
-        self._questions.pop(number, None)
-        if question.answer is None:
-            outcome: Outcome = "not_applied" if question.sent_at is None else "unknown"
-            if (why := question.failure) is not None:
+        self._pending.pop(number, None)
+        if pending.answer is None:
+            outcome: Outcome = "not_applied" if pending.sent_at is None else "unknown"
+            if (why := pending.failure) is not None:
                 raise Unavailable(why.message, outcome=outcome, hint=why.hint)
             hint = "connect again" if self._is_closed else "retry when the node runs again"
             raise Unavailable(self._lost, outcome=outcome, hint=hint)
-        op, _, *content = question.answer
+        op, _, *content = pending.answer
         if op == Op.FAIL:
             # An older daemon neither records a call's requests nor recognizes a repetition.
-            is_repeated = question.is_write and len(question.formats) > 1
+            is_repeated = pending.is_write and len(pending.formats) > 1
             error = decode_error(content[0])
-            raise doubted(error) if is_repeated and min(question.formats) < CALLS_FORMAT else error
+            raise doubted(error) if is_repeated and min(pending.formats) < CALLS_FORMAT else error
         return content
 
-    def tell(self, op: Op, number: int) -> None:
+    def send_notice(self, op: Op, number: int) -> None:
         """Notify the daemon that a call was cancelled, or that a stream was closed."""
-        self._questions.pop(number, None)
+        self._pending.pop(number, None)
         self._streams.discard(number)
-        if self._out is not None:
-            self._out.send_nowait(msgpack.packb([op, number]))
+        if self._outgoing is not None:
+            self._outgoing.send_nowait(msgpack.packb([op, number]))
 
     # -- the socket
 
@@ -180,10 +181,10 @@ class Connection:
 
     async def _exchange(self, frames: Frames) -> None:
         """Send calls and read answers until the socket closes."""
-        self._out, waiting = trio.open_memory_channel[bytes](float("inf"))
-        for question in self._questions.values():
-            if not question.answered.is_set():
-                self._post(question)
+        self._outgoing, waiting = trio.open_memory_channel[bytes](float("inf"))
+        for pending in self._pending.values():
+            if not pending.answered.is_set():
+                self._enqueue(pending)
         self.established.set()
 
         async def send() -> None:
@@ -194,7 +195,7 @@ class Connection:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(send)
                 while (frame := await frames.read()) is not None:
-                    self._take(frame)
+                    self._handle_frame(frame)
                 nursery.cancel_scope.cancel()
         except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the waiting callers are notified below
@@ -202,52 +203,52 @@ class Connection:
             self._disconnected()
 
     def _disconnected(self) -> None:
-        self._out = None
+        self._outgoing = None
         self.leaderless_pulses = 0
         self._streams.clear()
         if not self._repeats_calls:
             self.fail_calls()
-        for number, question in self._questions.items():
-            if question.op == Op.TAKE:
-                question.answered.set()
-            elif question.op == Op.OPEN and not question.answered.is_set():
+        for number, pending in self._pending.items():
+            if pending.op == Op.TAKE:
+                pending.answered.set()
+            elif pending.op == Op.OPEN and not pending.answered.is_set():
                 self._streams.add(number)
 
     def fail_calls(self, reason: Unavailable | None = None) -> None:
         """Make the calls that are waiting raise ``Unavailable``."""
         self._needs_socket = trio.Event()
-        for question in self._questions.values():
-            question.failure = reason
-            question.answered.set()
+        for pending in self._pending.values():
+            pending.failure = reason
+            pending.answered.set()
 
     @property
     def has_deferred_errors(self) -> bool:
         """Whether calls have failed because the server has no leader. Their callers keep waiting,
         so that the calls can be repeated on the next socket."""
-        return any(one.answer and not one.answered.is_set() for one in self._questions.values())
+        return any(one.answer and not one.answered.is_set() for one in self._pending.values())
 
     def deliver_deferred_errors(self) -> None:
         """Raise the deferred errors to their callers, because there is no better server."""
-        for question in self._questions.values():
-            if question.answer is not None:
-                question.answered.set()
+        for pending in self._pending.values():
+            if pending.answer is not None:
+                pending.answered.set()
 
     def close(self) -> None:
         """End the connection permanently."""
         self._is_closed = True
         self.fail_calls()
 
-    def _take(self, frame: list[Any]) -> None:
+    def _handle_frame(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
             self.about = content[2]
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
-        elif (question := self._questions.get(number)) is not None:
-            question.answer = frame
-            is_deferred = op == Op.FAIL and content[1:] == [True] and question.op == Op.CALL
+        elif (pending := self._pending.get(number)) is not None:
+            pending.answer = frame
+            is_deferred = op == Op.FAIL and content[1:] == [True] and pending.op == Op.CALL
             if not is_deferred:
-                question.answered.set()
+                pending.answered.set()
 
     def _repeated_writes(self) -> list[Any]:
         """Return the end of the greeting: the number and age of each write that is sent again.
@@ -255,7 +256,7 @@ class Connection:
         if not self._repeats_calls or not self.established.is_set():
             return []
         now = boot_time()
-        sent = [(number, one.sent_at) for number, one in self._questions.items() if one.is_write]
+        sent = [(number, one.sent_at) for number, one in self._pending.items() if one.is_write]
         return [[(number, now - at) for number, at in sent if at is not None]]
 
     async def _handshake(self, frames: Frames) -> None:

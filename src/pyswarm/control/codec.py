@@ -28,18 +28,18 @@ from pyswarm.model import wire as model_wire
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.labels import FrozenDict
 from pyswarm.sdk import core
-from pyswarm.sdk.events import blanked
+from pyswarm.sdk.events import without_secrets
 from pyswarm.sdk.operations import has_state
 
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten
 
-UNSTATED_FORMAT = 2
+DEFAULT_PEER_FORMAT = 2
 """The format of a peer whose handshake names none. Format 1 peers name none either."""
 
 
 def peer_format(rest: list[Any]) -> int:
     """Return the format from the optional last element of a handshake."""
-    return rest[0] if rest and type(rest[0]) is int else UNSTATED_FORMAT
+    return rest[0] if rest and type(rest[0]) is int else DEFAULT_PEER_FORMAT
 
 
 class Wire:
@@ -72,7 +72,12 @@ class Wire:
         if isinstance(value, Enum):
             return ["e", type(value).__name__, value.value]
         if type(value).__name__ == "Change" and isinstance(value, core.Change):
-            whole = [value.kind, blanked(value.old), blanked(value.new), value.because]
+            whole = [
+                value.kind,
+                without_secrets(value.old),
+                without_secrets(value.new),
+                value.because,
+            ]
             return ["change", [self.encode(part) for part in whole]]
         if isinstance(value, (set, frozenset)):
             value = sorted(value, key=str)
@@ -96,7 +101,7 @@ class Wire:
         name = name_of(cls)
         if name in MODEL:
             known = value if self._is_client else within(value, self.peer_format)
-            return ["m", name, model_wire.encode(blanked(known))]
+            return ["m", name, model_wire.encode(without_secrets(known))]
         if name is not None:
             return ["v", name, [self.encode(content) for content in self._contents(value)]]
         if isinstance(value, datetime):
@@ -110,7 +115,7 @@ class Wire:
             file = getattr(value.value, "file", value.file)
             return ["place", [str(file), value.path, getattr(value.value, "line", 0)]]
         if isinstance(value, core.Plan):
-            return ["plan", [self.encode(part) for part in _parts(value)]]
+            return ["plan", [self.encode(part) for part in _plan_to_parts(value)]]
         raise InvalidArgument(
             f"a {cls.__name__} cannot be sent to a daemon",
             hint="functions and open files stay in their process; run a node in this one instead",
@@ -156,7 +161,9 @@ class Wire:
             case "m":
                 return self._decode_model(MODEL[content[0]], content[1])
             case "v":
-                return self._made(content[0], [self._decode(one, depth + 1) for one in content[1]])
+                return self._construct(
+                    content[0], [self._decode(one, depth + 1) for one in content[1]]
+                )
         return self._decode_special(tag, content, depth)
 
     def _decode_special(self, tag: Any, content: list[Any], depth: int) -> Any:
@@ -172,14 +179,14 @@ class Wire:
             case "change":
                 return core.Change(*[self._decode(part, depth + 1) for part in content[0]])
             case "plan":
-                return _made_of(*[self._decode(part, depth + 1) for part in content[0]])
+                return _plan_from_parts(*[self._decode(part, depth + 1) for part in content[0]])
             case "at":
                 return datetime.fromisoformat(content[0])
             case "path":
                 return Path(content[0])
             case "place":
                 file, path, line = content[0]
-                return core.Place(_Line(file, line), file, path)
+                return core.Place(_SourceLine(file, line), file, path)
         raise InvalidArgument(f"a value of an unknown kind: {tag!r}")
 
     def _enum(self, name: str) -> Any:
@@ -188,7 +195,7 @@ class Wire:
             raise InvalidArgument(f"{name} is not an enumeration")
         return cls
 
-    def _made(self, name: str, values: list[Any]) -> Any:
+    def _construct(self, name: str, values: list[Any]) -> Any:
         cls: Any = value_class(name)
         fields = attrs.fields(cls)
         if len(values) > len(fields) and not self._is_client:
@@ -211,14 +218,14 @@ def _default(field: Any) -> Any:
 
 
 @attrs.frozen
-class _Line:
+class _SourceLine:
     """The file and line of a place, for errors."""
 
     file: str
     line: int
 
 
-def _parts(plan: core.Plan) -> tuple[Any, ...]:
+def _plan_to_parts(plan: core.Plan) -> tuple[Any, ...]:
     """Return a plan's parts: nodes, networks' drivers and tasks in the scheduler's form."""
     scheduler = plan.scheduler
     planned = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
@@ -231,7 +238,7 @@ def _parts(plan: core.Plan) -> tuple[Any, ...]:
     )
 
 
-def _made_of(
+def _plan_from_parts(
     nodes: list[Any], drivers: Any, tasks: list[Any], planned: list[Any], names: Any
 ) -> core.Plan:
     scheduler = core.Scheduler()

@@ -34,12 +34,13 @@ CONNECT_S = 5.0  # the timeout of connecting and authenticating, which is also t
 STAGGER_S = 0.25  # how long one attempt runs before the next address is tried too (RFC 8305)
 RETRY_FIRST_S, RETRY_MAX_S = 0.05, 1.0  # the pauses between two rounds through all addresses
 
-FIRST_S = 5.0
+FIRST_CONNECTION_S = 5.0
 """How long the first connection is retried, since DNS may lag behind a deployment."""
 
 FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a request
-SILENT_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
-GONE_S = 10.0  # after a silence this long, it closes the connection even if there is no other
+SEARCH_AFTER_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
+# After a silence this long, it closes the connection even if there is no other.
+DISCONNECT_AFTER_S = 10.0
 LEADERLESS_PULSES = 2  # an ordinary election is over before the second one
 
 ELECTION_S = 10.0
@@ -96,7 +97,7 @@ class Failover:
         Raises ``WrongSecret`` or ``PeerUnreachable`` if the first connection fails. Later, only the
         calls fail.
         """
-        deadline = trio.current_time() + FIRST_S
+        deadline = trio.current_time() + FIRST_CONNECTION_S
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         try:
             while True:
@@ -138,11 +139,11 @@ class Failover:
         """Return when the client should leave this replica."""
 
         def silence() -> float:
-            return trio.current_time() - replica.frames.heard_at
+            return trio.current_time() - replica.frames.received_at
 
         def is_failing() -> bool:
             is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES
-            return is_cut_off or connection.has_deferred_errors or silence() > SILENT_S
+            return is_cut_off or connection.has_deferred_errors or silence() > SEARCH_AFTER_S
 
         healthy_at = trio.current_time()
         while True:
@@ -159,7 +160,7 @@ class Failover:
             if trio.current_time() - healthy_at > ELECTION_S:
                 connection.deliver_deferred_errors()
             await trio.sleep(PULSE_S / 2)  # if this process was paused, it now reads what arrived
-            if silence() > GONE_S:
+            if silence() > DISCONNECT_AFTER_S:
                 return
 
     # -- finding a replica

@@ -37,12 +37,12 @@ VERSION = 1
 
 HEAD = struct.Struct(">I")
 
-QUESTION_BYTES_MAX = 4 * 1024 * 1024
+REQUEST_BYTES_MAX = 4 * 1024 * 1024
 """The largest frame that a daemon reads; a spec or a secret is far smaller."""
 
 CALL_BYTES = Limit(
     "bytes in one call over the control socket",
-    QUESTION_BYTES_MAX,
+    REQUEST_BYTES_MAX,
     "pass large data in configs or secrets, and create those one at a time",
 )
 
@@ -88,21 +88,21 @@ class Frames:
     def __init__(self, stream: ByteStream, *, bytes_max: int) -> None:
         self._stream = stream
         self.bytes_max: int = bytes_max  # of a frame that is read
-        self.heard_at: float = trio.current_time()  # when bytes last arrived
+        self.received_at: float = trio.current_time()  # when bytes last arrived
         self.size: int = 0  # of the frame that was read last, in bytes
         self._buffer = bytearray()
 
     async def read(self) -> list[Any] | None:
         """Return the next frame, None at the end. Raises ``BadFrame``, ``BrokenResourceError``."""
-        if not self._buffer and not await self._more():
+        if not self._buffer and not await self._receive_more():
             return None
         with trio.move_on_after(FRAME_S):
-            head = await self._take(HEAD.size)
+            head = await self._read_exactly(HEAD.size)
             (size,) = HEAD.unpack(head)
             self.size = size
             if size > self.bytes_max:
                 raise BadFrame(f"a frame of {size} bytes; at most {self.bytes_max} are read")
-            return _unpacked(await self._take(size))
+            return _unpack(await self._read_exactly(size))
         raise BadFrame(f"a frame took more than {FRAME_S:g} s")
 
     async def write(self, frame: list[Any]) -> None:
@@ -122,22 +122,22 @@ class Frames:
             scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
-    async def _take(self, size: int) -> bytes:
+    async def _read_exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:
-            if not await self._more():
+            if not await self._receive_more():
                 raise BadFrame("the connection ended within a frame")
         data = bytes(self._buffer[:size])
         del self._buffer[:size]
         return data
 
-    async def _more(self) -> bool:
+    async def _receive_more(self) -> bool:
         data = await self._stream.receive_some(CHUNK_BYTES)
-        self.heard_at = trio.current_time()
+        self.received_at = trio.current_time()
         self._buffer += data
         return bool(data)
 
 
-def _unpacked(data: bytes) -> list[Any]:
+def _unpack(data: bytes) -> list[Any]:
     try:
         frame = msgpack.unpackb(data, strict_map_key=False)
     except Exception as problem:

@@ -17,7 +17,7 @@ from pyswarm.control.frames import (
     HANDSHAKE_S,
     MAGIC,
     PULSE_S,
-    QUESTION_BYTES_MAX,
+    REQUEST_BYTES_MAX,
     VERSION,
     BadFrame,
     Frames,
@@ -50,7 +50,7 @@ from pyswarm.sdk.swarm import own_node
 
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 # the total size of the calls in flight on one connection
-QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX
+REQUESTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX
 APPLICATION_FACTOR = 64
 """How much higher those two limits are for an application's own node, since the application has a
 single connection for all its work, and may start thousands of calls at once."""
@@ -58,7 +58,7 @@ single connection for all its work, and may start thousands of calls at once."""
 ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
 
-GONE = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
+DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors by which a connection ends that the client did not close."""
 
 OTHER_VERSION = "the daemon and this client may have different versions"
@@ -104,14 +104,14 @@ class ControlServer:
 
     async def serve(self, stream: SocketStream) -> None:
         """Serve one connection of a Unix socket to its end."""
-        frames = Frames(stream, bytes_max=QUESTION_BYTES_MAX)
+        frames = Frames(stream, bytes_max=REQUEST_BYTES_MAX)
         await self.serve_frames(frames, stream.caller("control-socket"))
 
     async def serve_frames(self, frames: Frames, caller: Caller) -> None:
         """Serve one connection of an authenticated caller to its end."""
         callers.client.set(caller)
         try:
-            client = _Client(
+            client = _ClientSession(
                 self._host,
                 self._make_cluster,
                 self._host_methods,
@@ -120,14 +120,14 @@ class ControlServer:
                 self._limit_factor,
             )
             await client.run(only_if_known=not self.accepts_new_clients)
-        except* (BadFrame, *GONE) as problems:
+        except* (BadFrame, *DISCONNECT_ERRORS) as problems:
             reasons = [str(problem) or type(problem).__name__ for problem in leaves(problems)]
             log_event("daemon", "control.ended", "debug", {"reason": "; ".join(reasons)})
         finally:
             await frames.aclose()
 
 
-class _Client:
+class _ClientSession:
     """One connection."""
 
     def __init__(
@@ -140,7 +140,7 @@ class _Client:
         limit_factor: int,
     ) -> None:
         self._calls_max = CALLS_MAX * limit_factor
-        self._bytes_max = QUESTIONS_BYTES_MAX * limit_factor
+        self._bytes_max = REQUESTS_BYTES_MAX * limit_factor
         self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
@@ -154,7 +154,7 @@ class _Client:
         self._running = 0
         self._bytes = 0
         self._streams: dict[int, Stream[Any]] = {}
-        self._last_about: Any = None
+        self._last_description: Any = None
 
     async def run(self, *, only_if_known: bool) -> None:
         with trio.fail_after(HANDSHAKE_S):
@@ -168,7 +168,7 @@ class _Client:
             self._ages = {int(number): float(age) for number, age in repeated}
         except (TypeError, ValueError, OverflowError):
             raise BadFrame("the handshake has a malformed list of repeated calls") from None
-        await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
+        await self._frames.write([MAGIC, VERSION, self._describe_node(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
@@ -176,7 +176,7 @@ class _Client:
                 nursery.start_soon(self._send_pulses, self._has_leader)
             try:
                 while (frame := await self._frames.read()) is not None:
-                    self._take(nursery, frame)
+                    self._handle_frame(nursery, frame)
             finally:
                 nursery.cancel_scope.cancel()
                 for stream in self._streams.values():
@@ -188,7 +188,7 @@ class _Client:
             async with self._writing:
                 await self._frames.write([Op.PULSE, 0, has_leader()])
 
-    def _take(self, nursery: trio.Nursery, frame: list[Any]) -> None:
+    def _handle_frame(self, nursery: trio.Nursery, frame: list[Any]) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
             raise BadFrame("a call without a number")
         op, number, *rest = frame
@@ -206,7 +206,7 @@ class _Client:
             self._running += 1
             size = self._frames.size
             self._bytes += size
-            job: Any = self._next if op == Op.TAKE else self._call
+            job: Any = self._next_items if op == Op.TAKE else self._call
             if op != Op.TAKE and not self._has_room():
                 job, rest = self._refuse, []
             elif op == Op.OPEN:
@@ -276,16 +276,16 @@ class _Client:
         thing, method = self._resolve(target, method_name, own, scope)
         value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
-        return [await self._encoded(value), state, self._changed_about()]
+        return [await self._encode(value), state, self._changed_description()]
 
-    def _open(self, number: int, question: list[Any]) -> Exception | None:
+    def _open(self, number: int, call_fields: list[Any]) -> Exception | None:
         """Open a stream; return the error if that fails.
 
         The stream opens before any later call of this client starts, since running calls overtake
         each other.
         """
         try:
-            target, method_name, own, args, kwargs = question
+            target, method_name, own, args, kwargs = call_fields
             _, method = self._resolve(target, method_name, own)
             options = self._wire.decode(kwargs)
             wants_all_events = method_name == "events" and options.get("kinds") is None
@@ -305,7 +305,7 @@ class _Client:
             raise problem
         return [None, None, None]
 
-    async def _next(self, number: int) -> list[Any]:
+    async def _next_items(self, number: int) -> list[Any]:
         stream = self._streams.get(number)
         if stream is None:
             return [None]
@@ -350,7 +350,7 @@ class _Client:
         member = self._host.member()
         return cls(member if scope is None else member.scoped(scope), state)
 
-    async def _encoded(self, value: Any) -> Any:
+    async def _encode(self, value: Any) -> Any:
         """Encode the value; a long list in slices, so that the node continues meanwhile."""
         if not isinstance(value, list) or len(value) <= ITEMS_MAX:
             return self._wire.encode(value)
@@ -362,14 +362,14 @@ class _Client:
 
     # -- what the client knows without asking
 
-    def _changed_about(self) -> Any:
-        about = self._about()
-        if about == self._last_about:
+    def _changed_description(self) -> Any:
+        about = self._describe_node()
+        if about == self._last_description:
             return None
-        self._last_about = about
+        self._last_description = about
         return about
 
-    def _about(self) -> Any:
+    def _describe_node(self) -> Any:
         """Describe the node, for the attributes of the client's handle; None outside a swarm."""
         member = self._host.node()
         if member is None:

@@ -36,7 +36,7 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.sdk.backends.child.description import Launch, unpack
-from pyswarm.sdk.backends.child.methods import OUTPUT, SOCKET, News, ProcessMethods
+from pyswarm.sdk.backends.child.methods import OUTPUT, SOCKET, ProcessMethods, Updates
 from pyswarm.sdk.backends.local import constructors
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.operations import InProcess
@@ -55,7 +55,7 @@ ABANDONED_S = 1.5
 """How long an unshared node may take to stop after its application was killed. The application may
 be restarted at once, and its new node waits only a little longer for the directory and ports."""
 
-GOODBYE_S = 2.0  # how long clients may take to fetch the last reports
+FINAL_REPORTS_S = 2.0  # how long clients may take to fetch the last reports
 
 
 def main(make_cluster: MakeCluster) -> None:
@@ -85,7 +85,7 @@ class NodeProcess:
         self._member: Member | None = None
         self._clients: dict[str, int] = {}  # the server's pid, by the id of each client
         self._connections = 0
-        self._has_launcher_come = False
+        self._has_launcher_connected = False
         self._server_pid = 0  # of the client that left last
         self._known_workers: set[int] = set()  # the server's workers when a client last connected
         self._unused_until = -math.inf  # when to stop if there is no client
@@ -119,13 +119,13 @@ class NodeProcess:
                 beside(self._poll),
             ):
                 self._reports.install(self.launch.log_level)
-                while not self._has_launcher_come and not _has_input_ended():
+                while not self._has_launcher_connected and not _has_input_ended():
                     await self._wait_changed(POLL_S)
-                if self._has_launcher_come:
+                if self._has_launcher_connected:
                     await self._run_node(path)
                 self._is_stopping = self._has_stopped = True
                 self._notify()
-                with trio.move_on_after(GOODBYE_S):
+                with trio.move_on_after(FINAL_REPORTS_S):
                     while self._connections:
                         await self._wait_changed()
 
@@ -146,7 +146,7 @@ class NodeProcess:
                 log_event(self._name, "process.started", "info", fields)
                 steps = plan.takeover if self.launch.is_restart else plan.first
                 node = partial(
-                    serve_node, path, plan.settings, steps, self._make_cluster, self._use
+                    serve_node, path, plan.settings, steps, self._make_cluster, self._on_running
                 )
                 async with beside(node):
                     await self._wait_unneeded()
@@ -176,7 +176,7 @@ class NodeProcess:
             return constructors.restart(name, arguments, launch.unlock_key)
         return constructors.plan(name, arguments)
 
-    def _use(self, member: Member) -> None:
+    def _on_running(self, member: Member) -> None:
         self._member = member
         self._note_role()
 
@@ -216,11 +216,11 @@ class NodeProcess:
             self._connections -= 1
             self._notify()
 
-    async def attend(self, client: str, server_pid: int) -> dict[str, Any] | None:
+    async def attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
         if not self._is_stopping:
             self._clients[client], self._is_abandoned = server_pid, False
             self._known_workers = _workers_of(server_pid)
-        self._has_launcher_come |= client == self.launch.client
+        self._has_launcher_connected |= client == self.launch.client
         self._notify()
         try:
             while not self._has_stopped:
@@ -249,7 +249,7 @@ class NodeProcess:
         self._unused_until = trio.current_time() + wait_s
         self._notify()
 
-    async def news(self, known: int, level: int) -> News | None:
+    async def updates(self, known: int, level: int) -> Updates | None:
         self._reports.show(level)
         self._note_role()
         while self._reports.is_empty and known == self._role_number:

@@ -38,7 +38,10 @@ class Reports(logging.Handler):
         self.show(level)
         logging.captureWarnings(True)
         output = logging.getLogger("pyswarm.output")
-        sys.stdout, sys.stderr = _Lines(output, logging.INFO), _Lines(output, logging.WARNING)
+        sys.stdout, sys.stderr = (
+            _LoggingStream(output, logging.INFO),
+            _LoggingStream(output, logging.WARNING),
+        )
 
     def show(self, level: int) -> None:
         """Collect records from ``level`` on, and at least from INFO, which any client may want."""
@@ -100,7 +103,7 @@ def _plain(value: Any) -> Any:
     return truncated(str(value), TEXT_CHARACTERS_MAX)
 
 
-class _Lines(io.TextIOBase):
+class _LoggingStream(io.TextIOBase):
     """A text file that logs each line."""
 
     def __init__(self, logger: logging.Logger, level: int) -> None:

@@ -28,7 +28,7 @@ from pyswarm.agent import Executor
 from pyswarm.agent.abilities import RestoresTasks
 from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
 from pyswarm.daemon.paths import LOCK
-from pyswarm.daemon.saved_addresses import Addresses, AddressFile
+from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
 from pyswarm.docker.api.host_operations import (
     DATA_PATH_PORTS,
     LEAVING_LOCKED,
@@ -69,7 +69,7 @@ from pyswarm.runtime.network import Network
 from pyswarm.runtime.recovery import Resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
+from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaveError
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
@@ -83,7 +83,7 @@ JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then contin
 RESUME_S = 5.0  # the interval between two tries to start a node whose address could not be taken
 
 
-def _resolved(state_dir: str | os.PathLike[str]) -> Path:
+def _resolve_state_dir(state_dir: str | os.PathLike[str]) -> Path:
     return checked_path(state_dir, "state_dir")
 
 
@@ -91,7 +91,7 @@ def _resolved(state_dir: str | os.PathLike[str]) -> Path:
 class HostConfig:
     """The settings of a host, which apply to every node that it runs."""
 
-    state_dir: Path = attrs.field(converter=_resolved)
+    state_dir: Path = attrs.field(converter=_resolve_state_dir)
     executor: Callable[[], Executor] | None = None
     """Makes the executor of each node; None: processes on Linux."""
     network: Network = attrs.field(factory=TlsNetwork)
@@ -111,8 +111,8 @@ class Host:
         self.config = config
         self._nursery = nursery
         self._command_lock = trio.Lock()
-        self._memory = AddressFile(config.state_dir)
-        self._addresses = Addresses()
+        self._address_file = AddressFile(config.state_dir)
+        self._addresses = SavedAddresses()
         self._state = HostState.INACTIVE
         self._error: SwarmError | None = None
         self._runner: NodeRunner | None = None
@@ -121,7 +121,7 @@ class Host:
         """Whether the node has heard from its swarm since it started; before, a join is pending."""
         self._removed = HostStatus()
         """The last status of a node that its swarm removed, kept until the host leaves."""
-        self._idle: Executor | None = None
+        self._idle_executor: Executor | None = None
 
     # -- queries
 
@@ -142,7 +142,7 @@ class Host:
             node_id=member.node_id,
             node_addr=host.strip("[]"),
             control_available=member.is_manager,
-            error=str(CertificatesExpired()) if expired else _missing(member),
+            error=str(CertificatesExpired()) if expired else _session_problem(member),
             remote_managers=_managers(member),
         )
 
@@ -184,7 +184,9 @@ class Host:
         if (member := self.node()) is not None:
             return member.node.machine.agent.description
         if self._description is None:
-            self._description = described(self._settings(Addresses()), self._asked())
+            self._description = described(
+                self._settings(SavedAddresses()), self._ensure_idle_executor()
+            )
         return self._description
 
     def executor(self) -> Executor:
@@ -193,17 +195,17 @@ class Host:
             return member.node.bridge.executor
         if self._runner is not None and not self._runner.reason:
             raise Unavailable("this host's node is starting")
-        return self._asked()
+        return self._ensure_idle_executor()
 
-    def _asked(self) -> Executor:
-        if self._idle is None:
-            settings = self._settings(Addresses())
-            self._idle = default_executor(settings)
-        return self._idle
+    def _ensure_idle_executor(self) -> Executor:
+        if self._idle_executor is None:
+            settings = self._settings(SavedAddresses())
+            self._idle_executor = default_executor(settings)
+        return self._idle_executor
 
     async def close_idle(self) -> None:
         """Close the executor for queries outside a swarm: a node creates its own."""
-        idle, self._idle = self._idle, None
+        idle, self._idle_executor = self._idle_executor, None
         if idle is not None:
             with trio.CancelScope(shield=True):
                 await idle.aclose()
@@ -216,12 +218,12 @@ class Host:
         With ``force_new_cluster``, a manager that lost its quorum restarts the swarm alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists`` (the address is taken).
         """
-        wish = _normalized(wish)
+        wish = _normalize(wish)
         async with self._command_lock:
             if wish.force_new_cluster and self._state is not HostState.INACTIVE:
                 return await self._force_new_cluster(wish)
-            self._check_outside()
-            found = self._checked(wish)
+            self._check_not_in_swarm()
+            found = self._checked_addresses(wish)
             swarm = sdk.new_swarm(
                 default_addr_pools=wish.default_addr_pools,
                 subnet_size=wish.subnet_size,
@@ -229,9 +231,9 @@ class Host:
                 data_path_port=_checked_port(wish.data_path_port),
             )
             settings = self._settings(found, wish.availability)
-            self._memory.save(found)
+            self._address_file.save(found)
             try:
-                member = await self._begin(settings, sdk.init_swarm(settings, swarm), found)
+                member = await self._start_node(settings, sdk.init_swarm(settings, swarm), found)
                 await sdk.until_ready(member)
             except SwarmError:
                 await self._forget()
@@ -244,20 +246,20 @@ class Host:
         Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
         if no manager answers in time.
         """
-        wish = _normalized(wish)
+        wish = _normalize(wish)
         async with self._command_lock:
-            self._check_outside()
-            found = self._checked(wish)
-            remotes = _remotes(wish.remote_addrs)
+            self._check_not_in_swarm()
+            found = self._checked_addresses(wish)
+            remotes = _checked_remote_addrs(wish.remote_addrs)
             if not wish.token:
                 raise InvalidArgument("A valid join token is necessary to join this cluster")
             token = sdk.checked_token(wish.token)
             settings = self._settings(found, wish.availability)
-            self._memory.save(found)
+            self._address_file.save(found)
             joining = with_retries(sdk.join(settings, remotes, token))
             with trio.move_on_after(JOIN_WAIT_S) as waiting:
                 try:
-                    member = await self._begin(settings, joining, found, HostState.PENDING)
+                    member = await self._start_node(settings, joining, found, HostState.PENDING)
                     await sdk.until_joined(member)
                 except SwarmError:
                     await self._forget()
@@ -275,9 +277,9 @@ class Host:
             how = Resuming(UnlockKey.parse(key))
             settings = self._settings(self._addresses)
             try:
-                await self._begin(settings, sdk.reopen(settings, how), self._addresses)
+                await self._start_node(settings, sdk.reopen(settings, how), self._addresses)
             except SwarmError as error:
-                self._set(HostState.LOCKED, SwarmLocked())
+                self._set_state(HostState.LOCKED, SwarmLocked())
                 if isinstance(error, WrongUnlockKey):
                     raise WrongKey from None
                 raise
@@ -294,13 +296,13 @@ class Host:
                 try:
                     with trio.CancelScope(shield=True):
                         await sdk.leave(member, force=force)
-                except ManagerLeaves as refused:
+                except ManagerLeaveError as refused:
                     raise LeaveRefused(str(refused), hint=refused.hint) from None
             elif not force and self._state is HostState.LOCKED:
                 raise LeaveRefused(LEAVING_LOCKED)
             elif not force and self._state is HostState.ERROR and self._was_manager():
                 raise LeaveRefused(LEAVING_STOPPED_MANAGER)
-            elif isinstance(executor := self._asked(), RestoresTasks):
+            elif isinstance(executor := self._ensure_idle_executor(), RestoresTasks):
                 await executor.take_up("", (), is_lasting=False)  # stops the surviving tasks
             await self._forget()
 
@@ -315,18 +317,18 @@ class Host:
 
     async def _resume(self) -> None:
         try:
-            self._addresses = self._memory.load()
+            self._addresses = self._address_file.load()
             if FileDirectory.is_locked(self.config.state_dir):
-                self._set(HostState.LOCKED, SwarmLocked())
+                self._set_state(HostState.LOCKED, SwarmLocked())
                 return
             settings = self._settings(self._addresses)
-            await self._begin(settings, sdk.reopen(settings, Resuming()), self._addresses)
+            await self._start_node(settings, sdk.reopen(settings, Resuming()), self._addresses)
         except NoNodeHere:
-            self._set(HostState.INACTIVE)
+            self._set_state(HostState.INACTIVE)
         except DirectoryInUse:
             raise
         except SwarmError as error:
-            self._set(HostState.ERROR, error)
+            self._set_state(HostState.ERROR, error)
             self._log("node.ended", "warning", reason=FAILED, error=str(error))
 
     async def _resume_later(self) -> None:
@@ -341,28 +343,28 @@ class Host:
                 if self._state is HostState.ERROR:  # a leave may have come first
                     await self._resume()
 
-    async def _begin(
+    async def _start_node(
         self,
         settings: sdk.Settings,
         prepare: sdk.Prepare,
-        found: Addresses,
+        found: SavedAddresses,
         state: HostState = HostState.ACTIVE,
     ) -> sdk.Member:
         """Start a node in the background. Raises the error of its preparation."""
 
-        def began(member: sdk.Member) -> None:
-            self._addresses = _as_taken(found, member)
-            self._memory.save(self._addresses)
+        def on_start(member: sdk.Member) -> None:
+            self._addresses = _with_bound_port(found, member)
+            self._address_file.save(self._addresses)
             self._log("node.began", node_id=member.node_id, addr=member.addr)
 
         await self.close_idle()
-        self._runner = NodeRunner(settings, prepare, on_begin=began, on_end=self._ended)
+        self._runner = NodeRunner(settings, prepare, on_start=on_start, on_end=self._on_node_end)
         self._removed = HostStatus()
-        self._set(state)
+        self._set_state(state)
         self._knows_swarm = state is HostState.ACTIVE
         self._addresses = found
         self._nursery.start_soon(self._runner.run)
-        return await self._runner.wait_began()
+        return await self._runner.wait_started()
 
     async def _force_new_cluster(self, request: InitSwarm) -> str:
         """Restart a manager that lost its quorum as the only one, with all its state.
@@ -371,7 +373,7 @@ class Host:
         committed, perhaps not even its swarm.
         """
         member = self._manager()
-        found = self._checked(request)
+        found = self._checked_addresses(request)
         validate_swarm_spec(request.spec)
         if request.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
             found = attrs.evolve(found, listen=self._addresses.listen)
@@ -383,26 +385,26 @@ class Host:
             await runner.end()
             how = Resuming(member.directory.unlock_key, force_new_cluster=True)
             try:
-                member = await self._begin(settings, sdk.reopen(settings, how), found)
+                member = await self._start_node(settings, sdk.reopen(settings, how), found)
             except SwarmError:
                 again = self._settings(before)
                 as_before = Resuming(how.unlock_key)
-                await self._begin(again, sdk.reopen(again, as_before), before)
+                await self._start_node(again, sdk.reopen(again, as_before), before)
                 raise
         await sdk.until_ready(member)
         await _apply_settings(member, request)
         return member.node_id
 
-    def _ended(self, runner: NodeRunner, member: sdk.Member | None) -> None:
+    def _on_node_end(self, runner: NodeRunner, member: sdk.Member | None) -> None:
         """Record why the node stopped."""
         if runner is not self._runner or runner.reason in (STOPPED, LEFT):
             return
         if runner.reason == "removed" and member is not None:
             self._removed = HostStatus(node_id=member.node_id, remote_managers=_managers(member))
-            self._set(HostState.PENDING)
+            self._set_state(HostState.PENDING)
         else:
-            self._set(HostState.ERROR, runner.error)
-        if runner.has_begun:
+            self._set_state(HostState.ERROR, runner.error)
+        if runner.has_started:
             self._log("node.ended", "warning", reason=runner.reason, error=str(runner.error or ""))
 
     async def _forget(self) -> None:
@@ -412,19 +414,19 @@ class Host:
                 await self._runner.end()
             self._runner, self._removed = None, HostStatus()
             FileDirectory.wipe(self.config.state_dir)
-            self._memory.forget()
-            self._addresses = Addresses()
-            self._set(HostState.INACTIVE)
+            self._address_file.forget()
+            self._addresses = SavedAddresses()
+            self._set_state(HostState.INACTIVE)
 
     # -- details
 
-    def _set(self, state: HostState, error: SwarmError | None = None) -> None:
+    def _set_state(self, state: HostState, error: SwarmError | None = None) -> None:
         self._state, self._error = state, error
 
     def _log(self, event: str, level: str = "info", **fields: str) -> None:
         log_event(self.config.name or socket.gethostname(), event, level, fields)
 
-    def _check_outside(self) -> None:
+    def _check_not_in_swarm(self) -> None:
         if self._state is not HostState.INACTIVE:
             raise AlreadyInSwarm
 
@@ -432,7 +434,7 @@ class Host:
         """Whether the node that cannot start was a manager: then its log still exists."""
         return bool(SystemFiles().list(self.config.state_dir / "raft"))
 
-    def _checked(self, request: InitSwarm | JoinSwarm) -> Addresses:
+    def _checked_addresses(self, request: InitSwarm | JoinSwarm) -> SavedAddresses:
         """Return the requested addresses, checked. Raises ``InvalidArgument``.
 
         A joining node can do without an address to advertise, so an invalid one is ignored with a
@@ -454,11 +456,11 @@ class Host:
                 advertise = ""
         if request.data_path_addr:
             addresses.data_path_address(request.data_path_addr)
-        return Addresses(
+        return SavedAddresses(
             listen=request.listen_addr, advertise=advertise, data_path=request.data_path_addr
         )
 
-    def _settings(self, found: Addresses, availability: str = "active") -> sdk.Settings:
+    def _settings(self, found: SavedAddresses, availability: str = "active") -> sdk.Settings:
         config = self.config
         has_sockets = isinstance(config.network, TlsNetwork)
         return sdk.settings(
@@ -480,7 +482,7 @@ class Host:
         )
 
 
-def _normalized(request: W) -> W:
+def _normalize(request: W) -> W:
     """Return the request with its tokens, addresses and options normalized."""
     texts = {
         field.name: trimmed(getattr(request, field.name)) for field in attrs.fields(type(request))
@@ -496,13 +498,13 @@ def _checked_port(port: int) -> int:
     return port or DATA_PATH_PORT
 
 
-def _remotes(addrs: tuple[str, ...]) -> tuple[str, ...]:
+def _checked_remote_addrs(addrs: tuple[str, ...]) -> tuple[str, ...]:
     if not all(addrs):
         raise InvalidArgument("at least 1 RemoteAddr is required to join")
     return addrs
 
 
-def _as_taken(found: Addresses, member: sdk.Member) -> Addresses:
+def _with_bound_port(found: SavedAddresses, member: sdk.Member) -> SavedAddresses:
     """Return the addresses with the port that was chosen, so that a restart uses it again."""
     endpoint, listen = member.node.endpoint, found.listen
     if isinstance(endpoint, TlsEndpoint) and listen and addresses.split(listen).port == 0:
@@ -518,7 +520,7 @@ def _has_expired(member: sdk.Member) -> bool:
     return endpoint.credentials.certificate.not_after <= SystemClock().realtime()
 
 
-def _missing(member: sdk.Member) -> str:
+def _session_problem(member: sdk.Member) -> str:
     """Return the node's last message about a missing session; "" while it has one."""
     missing = member.node.machine.agent.missing
     return f"{missing}\n{missing.hint}" if missing is not None else ""
@@ -564,7 +566,7 @@ async def _apply_settings(member: sdk.Member, request: InitSwarm) -> None:
     """Change the swarm's settings that the request gives, and keep all others."""
     while True:
         swarm = await member.read(lambda store: store.swarm)
-        spec = _merged(swarm.spec, request.spec, SwarmSpec(), request.given)
+        spec = _merge_settings(swarm.spec, request.spec, SwarmSpec(), request.given)
         if spec == swarm.spec:
             return
         with suppress(OutOfSequence):  # a new leader writes to the swarm object too
@@ -572,13 +574,15 @@ async def _apply_settings(member: sdk.Member, request: InitSwarm) -> None:
             return
 
 
-def _merged(current: Any, new: Any, default: Any, given: tuple[str, ...], path: str = "") -> Any:
+def _merge_settings(
+    current: Any, new: Any, default: Any, given: tuple[str, ...], path: str = ""
+) -> Any:
     """Return ``current`` with the fields of ``new``, at any depth, that are named in ``given`` or
     differ from ``default``."""
     if not attrs.has(type(default)):
         return new if new != default or path[1:] in given else current
     changes = {
-        name: _merged(
+        name: _merge_settings(
             getattr(current, name),
             getattr(new, name),
             getattr(default, name),

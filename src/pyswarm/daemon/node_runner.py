@@ -32,18 +32,18 @@ class NodeRunner:
         settings: Settings,
         prepare: Prepare,
         *,
-        on_begin: Callable[[Member], None],
+        on_start: Callable[[Member], None],
         on_end: Callable[[NodeRunner, Member | None], None],
     ) -> None:
         self._settings = settings
         self._prepare = prepare
-        self._on_begin = on_begin
+        self._on_start = on_start
         self._on_end = on_end
-        self._began = trio.Event()
+        self._started = trio.Event()
         self._stop = trio.Event()
         self._ended = trio.Event()
         self._scope = trio.CancelScope()
-        self.has_begun: bool = False  # whether the node ever ran
+        self.has_started: bool = False  # whether the node ever ran
         self.member: Member | None = None  # the node, once it runs and until it has stopped
         self.reason: str = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
         self.error: SwarmError | None = None
@@ -52,38 +52,38 @@ class NodeRunner:
         """Prepare and run the node until its end. Errors go to ``error``; only bugs raise."""
         try:
             with self._scope:
-                await self._live()
+                await self._run_node()
         except SwarmError as error:
             self.error, self.reason = error, FAILED
         finally:
             member, self.member = self.member, None
             self.reason = self.reason or STOPPED
             self._ended.set()
-            self._began.set()
+            self._started.set()
             self._on_end(self, member)
 
-    async def _live(self) -> None:
+    async def _run_node(self) -> None:
         async with entered(self._settings, self._prepare, at_once) as member:
-            self.member, self.has_begun = member, True
-            self._on_begin(member)
-            self._began.set()
+            self.member, self.has_started = member, True
+            self._on_start(member)
+            self._started.set()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._halted, member, nursery.cancel_scope)
+                nursery.start_soon(self._cancel_on_halt, member, nursery.cancel_scope)
                 await self._stop.wait()
                 nursery.cancel_scope.cancel()
             halted = member.node.halted
             if halted is not None:
                 self.reason, self.error = halted.reason, halted.error
 
-    async def _halted(self, member: Member, scope: trio.CancelScope) -> None:
+    async def _cancel_on_halt(self, member: Member, scope: trio.CancelScope) -> None:
         """Cancel ``scope`` when the node halts, except after a leave: the host must still empty its
         disk, and then ends it."""
         if (await member.node.wait_halted()).reason != LEFT:
             scope.cancel()
 
-    async def wait_began(self) -> Member:
+    async def wait_started(self) -> Member:
         """Wait until the node runs. Raises the error of its preparation."""
-        await self._began.wait()
+        await self._started.wait()
         if self.member is None:
             raise self.error or Unavailable("the node was stopped before it began")
         return self.member
@@ -91,7 +91,7 @@ class NodeRunner:
     async def end(self) -> None:
         """Stop the node cleanly, or its preparation at once. Returns when it has ended."""
         self._stop.set()
-        if not self._began.is_set():
+        if not self._started.is_set():
             self._scope.cancel()
         await self._ended.wait()
 
@@ -99,7 +99,7 @@ class NodeRunner:
 def with_retries(prepare: Prepare) -> Prepare:
     """Return ``prepare`` with retries until a manager answers, even if only "no leader"."""
 
-    async def insist() -> PreparedNode:
+    async def retry() -> PreparedNode:
         while True:
             try:
                 return await prepare()
@@ -108,4 +108,4 @@ def with_retries(prepare: Prepare) -> Prepare:
                     raise
             await trio.sleep(RETRY_S)
 
-    return insist
+    return retry

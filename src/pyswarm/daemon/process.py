@@ -30,7 +30,7 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.tls_server import TlsFiles, verifying_context
 from pyswarm.storage.files import SystemFiles, replace_file
 
-PAGE = "page-address"
+DASHBOARD_URL_FILE = "page-address"
 """The file in the state directory that holds the dashboard's address, if that contains a token."""
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
@@ -169,7 +169,7 @@ async def _serve_dashboard(
     from pyswarm.web import options, served
 
     where = options(config.web, certificate=config.web_certificate)
-    file = config.host.state_dir / PAGE
+    file = config.host.state_dir / DASHBOARD_URL_FILE
     if where.token and file.exists():  # keep links and scrapes valid
         where = attrs.evolve(where, token=file.read_text().rstrip("/\n").rpartition("/")[2])
     async with served(lambda: make_cluster(host.member()), where) as page:

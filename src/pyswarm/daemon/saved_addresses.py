@@ -21,7 +21,7 @@ FORMAT = 1
 
 
 @attrs.frozen(kw_only=True)
-class Addresses:
+class SavedAddresses:
     """The addresses of a host's node, as the user set them; "" is the default."""
 
     listen: str = ""
@@ -38,22 +38,22 @@ class AddressFile:
         self._path = state_dir / FILE
         self._files = SystemFiles()
 
-    def load(self) -> Addresses:
+    def load(self) -> SavedAddresses:
         """Load the saved addresses, or the defaults. Raises ``InvalidArgument``."""
         try:
             raw: Any = json.loads(self._path.read_bytes())
         except FileNotFoundError:
-            return Addresses()
+            return SavedAddresses()
         except ValueError as problem:
             raise InvalidArgument(f"{self._path} cannot be read: {problem}") from None
         if not isinstance(raw, dict) or raw.pop("format", None) != FORMAT:
             raise InvalidArgument(f"{self._path} is not in format {FORMAT}")
-        known = {field.name for field in attrs.fields(Addresses)}
+        known = {field.name for field in attrs.fields(SavedAddresses)}
         if not raw.keys() <= known or not all(isinstance(one, str) for one in raw.values()):
             raise InvalidArgument(f"{self._path} has fields that this version does not know")
-        return Addresses(**raw)
+        return SavedAddresses(**raw)
 
-    def save(self, addresses: Addresses) -> None:
+    def save(self, addresses: SavedAddresses) -> None:
         """Write the file; it is on disk on return."""
         data = json.dumps({"format": FORMAT, **attrs.asdict(addresses)}).encode()
         with disk_errors(FILE):

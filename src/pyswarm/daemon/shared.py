@@ -148,7 +148,7 @@ async def serve_node(
     ):
         await wait_replayed(member.node)
         on_running(member)
-        control = ControlServer(_Running(member), make_cluster, is_for_application=True)
+        control = ControlServer(_RunningNode(member), make_cluster, is_for_application=True)
         control.accepts_new_clients = False
         limiter = trio.CapacityLimiter(PROCESSES_MAX)
         async with beside(partial(accept_all, sock, control.serve, limiter)):
@@ -168,7 +168,7 @@ async def _prepare(prepare: sdk.Prepare) -> PreparedNode:
 
 
 @attrs.frozen
-class _Running:
+class _RunningNode:
     """Presents a node to the control socket as a daemon's host does."""
 
     _member: sdk.Member

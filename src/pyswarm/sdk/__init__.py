@@ -87,7 +87,7 @@ if TYPE_CHECKING:
         rotate_unlock_key as rotate_unlock_key,
         unlock_key as unlock_key,
     )
-    from pyswarm.sdk.backends.child.supervisor import NodeProcess as NodeProcess
+    from pyswarm.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
     from pyswarm.sdk.backends.local import constructors as constructors
     from pyswarm.sdk.backends.local.forming import Replica as Replica
     from pyswarm.sdk.backends.local.member import Member as Member
@@ -125,7 +125,7 @@ if TYPE_CHECKING:
         SecretHandle as SecretHandle,
         Secrets as Secrets,
     )
-    from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced, rebalanced as rebalanced
+    from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced, rebalance as rebalance
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
     from pyswarm.sdk.singletons import Singleton as Singleton
     from pyswarm.sdk.stacks import Stacks as Stacks
@@ -183,7 +183,7 @@ else:
             """,
             "pyswarm.sdk.addresses": "address",
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",
-            "pyswarm.sdk.backends.child.supervisor": "NodeProcess",
+            "pyswarm.sdk.backends.child.supervisor": "ProcessSupervisor",
             "pyswarm.sdk.backends.local": "constructors",
             "pyswarm.sdk.backends.local.forming": "Replica",
             "pyswarm.sdk.backends.local.member": "Member",
@@ -202,7 +202,7 @@ else:
             "pyswarm.sdk.objects": "ObjectHandle Objects",
             "pyswarm.sdk.options": "SwarmSettings",
             "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
-            "pyswarm.sdk.rebalancing": "Rebalanced rebalanced",
+            "pyswarm.sdk.rebalancing": "Rebalanced rebalance",
             "pyswarm.sdk.services": "ServiceHandle Services",
             "pyswarm.sdk.singletons": "Singleton",
             "pyswarm.sdk.stacks": "Stacks",

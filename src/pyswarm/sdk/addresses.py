@@ -30,7 +30,7 @@ async def address(
     own = member if has_node(member) else None
     has_network = own is None or own.mesh.has_tunnels
     here = own if task.node_id == member.node_id else None
-    published = _published(member.store, task, port, protocol)
+    published = _direct_port(member.store, task, port, protocol)
     is_direct = any(one.published_port == published for one in task.port_status)
     node = member.store.node(task.node_id)
     if published and has_network and node is not None:
@@ -52,7 +52,7 @@ async def address(
     )
 
 
-def _published(store: Store, task: Task, port: int, protocol: str) -> int:
+def _direct_port(store: Store, task: Task, port: int, protocol: str) -> int:
     """Return a port of the task's node that leads to this task and no other; 0 if there is none."""
     service = store.service(task.service_id)
     is_alone = service is not None and service.spec.mode == Replicated(1)

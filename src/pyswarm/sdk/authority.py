@@ -44,8 +44,8 @@ class RotationProgress(Serializable):
     total: int
     """Nodes of the swarm."""
     waiting: tuple[str, ...]
-    """Ids of the nodes that do not have it yet; one that is down holds the rotation up until it is
-    back, or removed."""
+    """The ids of the nodes that do not have the new certificate yet. A node that is down delays the
+    rotation until it is back, or removed."""
 
 
 @exported_by("pyswarm")
@@ -63,7 +63,7 @@ class Rotation(ApiObject, target="rotation"):
     @reads
     async def progress(self) -> RotationProgress:
         """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
-        return await self._member.read(self._look)
+        return await self._member.read(self._read_progress)
 
     @reads
     async def wait(self, *, timeout: float | None = None) -> RotationProgress:
@@ -73,7 +73,7 @@ class Rotation(ApiObject, target="rotation"):
         continues), and ``FailedPrecondition`` if another rotation replaced this one.
         """
 
-        def late() -> DeadlineExceeded:
+        def timeout_error() -> DeadlineExceeded:
             return DeadlineExceeded(
                 f"the root's rotation did not end within {timeout:g} s",
                 hint="the rotation continues; a node that is down blocks it until it is back, or "
@@ -81,11 +81,11 @@ class Rotation(ApiObject, target="rotation"):
             )
 
         def done(store: Store) -> RotationProgress | None:
-            progress = self._look(store)
+            progress = self._read_progress(store)
             return progress if progress.is_done else None
 
         await self.progress()  # a follower's store may not show the rotation yet
-        return await self._member.wait_until(done, timeout=timeout, late=late)
+        return await self._member.wait_until(done, timeout=timeout, late=timeout_error)
 
     def __aiter__(self) -> AsyncIterator[RotationProgress]:
         return self.steps()
@@ -103,12 +103,12 @@ class Rotation(ApiObject, target="rotation"):
         """Return the next progress that differs from ``known``."""
 
         def changed(store: Store) -> RotationProgress | None:
-            progress = self._look(store)
+            progress = self._read_progress(store)
             return progress if progress != known else None
 
         return await self._member.wait_until(changed)
 
-    def _look(self, store: Store) -> RotationProgress:
+    def _read_progress(self, store: Store) -> RotationProgress:
         progress = progress_of(store)
         if progress.cert != self.cert:
             raise FailedPrecondition("another rotation has replaced this one")
@@ -173,9 +173,9 @@ def with_root(
 ) -> UpdateSwarm:
     """Return the request with the root that its settings ask for.
 
-    Docker's API asks through the settings: by a changed counter (``force_rotate``) or by the root
-    itself. The root does not stay in the settings, since these are shown. Raises
-    ``InvalidArgument``.
+    Docker's API requests a rotation through the settings, either by a changed counter
+    (``force_rotate``) or by the new root itself. The root is then removed from the settings,
+    because they are shown to clients. Raises ``InvalidArgument``.
     """
     ca = request.spec.ca
     forced = ca.force_rotate != swarm.spec.ca.force_rotate
@@ -208,7 +208,7 @@ async def check_external(member: NodeBackend, cert: bytes, key: bytes) -> None:
         await core.probe(member.external_ca, cert, member.swarm_id, member.now())
 
 
-def given_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:
+def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:
     """Validate and return the root CA that was passed to ``Cluster.init``. Raises
     ``InvalidArgument``."""
     is_external = isinstance(network, core.TlsNetwork) and network.external_ca is not None

@@ -23,10 +23,10 @@ from pyswarm.sdk.handles import retry_on_conflict
 async def change_swarm(member: StoreBackend, make: Callable[[Swarm], UpdateSwarm]) -> Swarm:
     """Update the swarm object; try again if another request changed it meanwhile."""
 
-    async def once() -> Any:
+    async def attempt() -> Any:
         return await member.request(make(await member.read(lambda store: store.swarm)))
 
-    written: Swarm = await retry_on_conflict(once)
+    written: Swarm = await retry_on_conflict(attempt)
     return written
 
 

@@ -270,7 +270,7 @@ class _ActiveController(Generic[S]):
                 for verb, content in updates:
                     before = objects.get(content.id) if verb == "put" else None
                     for action, resource in self._mirror.apply((verb, content)):
-                        self._note(action, before, resource, now)
+                        self._apply_change(action, before, resource, now)
                     if verb == "source":
                         source = content
                     elif verb == "owned" and content in objects:
@@ -280,7 +280,9 @@ class _ActiveController(Generic[S]):
                             self.queue.related_changed(id, "gap", now)
                 self._has_work.set()
 
-    def _note(self, action: str, before: Resource | None, resource: Resource, now: float) -> None:
+    def _apply_change(
+        self, action: str, before: Resource | None, resource: Resource, now: float
+    ) -> None:
         id, name = resource.id, _name_of(resource)
         recorded, call = self._recorded.get(id), self.calls.get(id)
         if recorded and (action == "remove" or recorded.applied_to(resource) == resource):
@@ -319,7 +321,7 @@ class _ActiveController(Generic[S]):
                 if (recorded := self._recorded.get(id)) is not None:
                     resource = recorded.applied_to(resource)
                 self.calls[id] = _Call(resource, self._lease, self._control.timeout)
-                nursery.start_soon(self._work, self.calls[id])
+                nursery.start_soon(self._run_call, self.calls[id])
             due = self.queue.wake_at()
             with trio.move_on_at(min(self._report_slow(now), math.inf if due is None else due)):
                 await self._has_work.wait()
@@ -335,7 +337,7 @@ class _ActiveController(Generic[S]):
                 self._recorder.note_slow(call)
         return math.inf
 
-    async def _work(self, call: _Call) -> None:
+    async def _run_call(self, call: _Call) -> None:
         resource = call.resource
         try:
             outcome = await self._attempt(call)
@@ -344,7 +346,7 @@ class _ActiveController(Generic[S]):
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
             if error != resource.error:
                 self._log("controller.failed", resource, error=error, exc=problem)
-        self._end(call, outcome)
+        self._finish_call(call, outcome)
         if outcome is not None:  # a removed object stays busy until the watch shows its removal
             if call.is_slow or outcome.applied_to(resource) != resource:
                 await self._store(outcome)
@@ -380,7 +382,7 @@ class _ActiveController(Generic[S]):
             return None
         raise DeadlineExceeded(f"the call did not end within {self._control.timeout:g} s")
 
-    def _end(self, call: _Call, outcome: _Outcome | None) -> None:
+    def _finish_call(self, call: _Call, outcome: _Outcome | None) -> None:
         """Record the end of a call, and free its concurrency slot."""
         del self.calls[call.resource.id]
         self._owner._durations.add(trio.current_time() - call.began_at)

@@ -24,39 +24,40 @@ Outcomes = tuple["core.Outcome", ...]
 
 async def wait_stable(
     member: StoreBackend,
-    look: Callable[[Store], Outcomes | None],
+    check: Callable[[Store], Outcomes | None],
     unproven_s: Callable[[Outcomes], float],
     *,
     timeout: float | None,
-    late: Callable[[], SwarmError],
+    timeout_error: Callable[[], SwarmError],
 ) -> Outcomes:
-    """Wait until ``look`` returns outcomes whose tasks have run long enough.
+    """Wait until ``check`` returns outcomes whose tasks have run long enough.
 
     ``unproven_s`` says how much longer they must run; the ``timeout`` cuts this period short. If a
-    task ends meanwhile, the wait begins again. Raises ``late()`` if there is no outcome in time.
+    task ends meanwhile, the wait begins again. Raises ``timeout_error()`` if there is no outcome in
+    time.
     """
     ends = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
     while True:
-        outcomes = await member.wait_until(look, timeout=timeout, late=late)
+        outcomes = await member.wait_until(check, timeout=timeout, late=timeout_error)
         if (rest := unproven_s(outcomes)) <= 0:
             return outcomes
         running = _running(outcomes)
         with trio.move_on_at(min(trio.current_time() + rest, ends)) as period:
-            await member.wait_until(functools.partial(_has_changed, look, running))
+            await member.wait_until(functools.partial(_has_changed, check, running))
         if period.cancelled_caught:
-            again = await member.wait_until(lambda view: look(view) or ())
+            again = await member.wait_until(lambda view: check(view) or ())
             if again and _running(again) <= running:
                 return again
         if trio.current_time() >= ends:
-            raise late()
+            raise timeout_error()
         timeout = None if timeout is None else max(ends - trio.current_time(), 0.0)
 
 
 def _has_changed(
-    look: Callable[[Store], Outcomes | None], running: set[str], view: Store
+    check: Callable[[Store], Outcomes | None], running: set[str], view: Store
 ) -> bool | None:
     """Return True if the running tasks are no longer these, and otherwise None."""
-    return _running(look(view) or ()) != running or None
+    return _running(check(view) or ()) != running or None
 
 
 def _running(outcomes: Outcomes) -> set[str]:

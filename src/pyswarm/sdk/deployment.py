@@ -113,7 +113,7 @@ class StackDraft:
 
     stack: str
     steps: tuple[Step, ...]
-    back: tuple[Step, ...] = ()
+    undo_steps: tuple[Step, ...] = ()
     warnings: tuple[str, ...] = ()
 
     @property
@@ -122,7 +122,7 @@ class StackDraft:
         kept."""
         if not any(isinstance(step, SERVICE_STEPS) for step in self.steps):
             return Together(self.steps)
-        request = Together(self.steps, self.stack, self.back)
+        request = Together(self.steps, self.stack, self.undo_steps)
         is_small = payload_size(request) <= PAYLOADS_BYTES_MAX
         return request if is_small else Together(self.steps, self.stack)
 
@@ -176,13 +176,13 @@ async def draft_deployment(
     """
     if resolve_image not in get_args(ResolveImage):
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
-    chosen = await _choose(member, stack, is_preview)
+    chosen = await _choose_versions(member, stack, is_preview)
     if stack.docker_services:
         stack = await member.read(partial(_keep_docker_deployed_services, stack, chosen))
     warnings = [*stack.warnings, *_start_order_warnings(member, stack)]
     warnings += [text for one in stack.networks.values() for text in member.ignored_settings(one)]
 
-    def look(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
+    def read_current(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
         _check_external(view, stack)
         found = []
         for name, spec in stack.services.items():
@@ -194,7 +194,7 @@ async def draft_deployment(
         return found
 
     ready: dict[str, ServiceSpec] = {}
-    found = await member.read(look)
+    found = await member.read(read_current)
     limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
@@ -203,8 +203,8 @@ async def draft_deployment(
                 member,
                 spec,
                 current=current,
-                anew=resolve_image == "always",
-                asks=resolve_image != "never",
+                force_resolve=resolve_image == "always",
+                resolve=resolve_image != "never",
             )
             warnings.extend(description)
 
@@ -278,7 +278,7 @@ def _check_external(view: Reader, stack: Stack) -> None:
 # -- choosing the version of each secret and config
 
 
-async def _choose(
+async def _choose_versions(
     member: StoreBackend, stack: Stack, is_preview: bool
 ) -> dict[tuple[Kind, str], ChosenVersion]:
     chosen = {}
@@ -287,7 +287,7 @@ async def _choose(
         payloads = stack.secret_data if kind == "secret" else stack.config_data
         for name, spec in specs.items():
             try:
-                version = await _version(
+                version = await _choose_version(
                     member, kind, spec, payloads.get(name), [*specs], is_preview
                 )
             except InvalidArgument as error:
@@ -297,7 +297,7 @@ async def _choose(
     return chosen
 
 
-async def _version(
+async def _choose_version(
     member: StoreBackend,
     kind: Kind,
     spec: Any,
@@ -340,7 +340,7 @@ async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
     if not isinstance(member, ComparesSecrets):
         return
     for name, payload in stack.secret_data.items():
-        for one in await member.read(partial(_secrets, name, [*stack.secrets])):
+        for one in await member.read(partial(_secret_versions, name, [*stack.secrets])):
             if await member.has_payload(one, payload) or await member.compare(one, payload):
                 break
 
@@ -349,7 +349,7 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
     """Return a warning for each secret that cannot be compared without a write."""
     warnings = []
     for name in stack.secret_data:
-        present = await member.read(partial(_secrets, name, [*stack.secrets]))
+        present = await member.read(partial(_secret_versions, name, [*stack.secrets]))
         if _is_incomparable(member, present):
             problem = f"whether secret {name} changes is not known before it is deployed"
             place = stack.places.get(("secret", name))
@@ -367,5 +367,5 @@ def _is_incomparable(member: StoreBackend, present: Sequence[Any]) -> bool:
     return not any(member.is_known(one) for one in present)
 
 
-def _secrets(name: str, taken: Sequence[str], view: Reader) -> list[Any]:
+def _secret_versions(name: str, taken: Sequence[str], view: Reader) -> list[Any]:
     return versions(view, "secret", name, taken)

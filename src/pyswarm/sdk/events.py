@@ -211,8 +211,8 @@ def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Ev
         shown.id,
         name_of(shown),
         change.because,
-        blanked(change.old),
-        blanked(change.new),
+        without_secrets(change.old),
+        without_secrets(change.new),
         is_last,
         epoch,
     )
@@ -225,7 +225,7 @@ def name_of(thing: Any) -> str:
     return str(getattr(thing, "name", "") or getattr(thing.spec, "name", "") or thing.id)
 
 
-def blanked(thing: Any) -> Any:
+def without_secrets(thing: Any) -> Any:
     """Return an object without its secret fields."""
     if isinstance(thing, Swarm):
         root = _without_keys(thing.root_ca)

@@ -25,24 +25,24 @@ from pyswarm.sdk.options import ListFilters
 T = TypeVar("T", bound="StoreObject | core.DeployedStack")
 V = TypeVar("V")
 
-CHANGE_TRIES = 10
+CHANGE_ATTEMPTS = 10
 """The number of attempts for a read-modify-write change, such as adding a label. An attempt fails
 only because a concurrent change of the same object succeeded."""
 
 
 async def retry_on_conflict(
-    once: Callable[[], Awaitable[V]],
+    attempt: Callable[[], Awaitable[V]],
     errors: tuple[type[SwarmError], ...] = (OutOfSequence,),
-    tries: int = CHANGE_TRIES,
+    tries: int = CHANGE_ATTEMPTS,
 ) -> V:
     """Return ``await once()``. Retry while it raises one of ``errors``, which indicate a concurrent
     change."""
     for _ in range(tries - 1):
         try:
-            return await once()
+            return await attempt()
         except errors:
             continue
-    return await once()
+    return await attempt()
 
 
 @exported_by("pyswarm")
@@ -100,7 +100,7 @@ class Handle(ApiObject, Generic[T]):
         found: T = store.need(self.kind, self.id)
         return found
 
-    async def _ask(self, body: Any) -> None:
+    async def _send_request(self, body: Any) -> None:
         """Send one request that writes this object."""
         self.value = await self._member.request(body)
 
@@ -108,11 +108,11 @@ class Handle(ApiObject, Generic[T]):
         """Send the request that ``make`` returns (or a coroutine for it) for the current object;
         try again if another request changed the object meanwhile."""
 
-        async def once() -> None:
+        async def attempt() -> None:
             body = make(await self.refresh())
-            await self._ask(await body if inspect.isawaitable(body) else body)
+            await self._send_request(await body if inspect.isawaitable(body) else body)
 
-        await retry_on_conflict(once)
+        await retry_on_conflict(attempt)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Handle) and self.kind == other.kind and self.id == other.id

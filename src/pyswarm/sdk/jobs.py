@@ -53,7 +53,7 @@ from pyswarm.sdk.locks import RETRY_S, Lease, Locks, held, holding, release, unf
 from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.sdk.operations import ApiObject, local, writes
 from pyswarm.sdk.pinning import pin_image
-from pyswarm.sdk.services import given_spec, resolve_references
+from pyswarm.sdk.services import resolve_references, spec_from_arguments
 from pyswarm.sdk.tasks import TaskHandle
 
 if TYPE_CHECKING:
@@ -195,7 +195,7 @@ class _Attempt:
         options |= {"mode": "replicated-job", "restart_condition": "none"}
         if isinstance(labels := options.get("labels", {}), Mapping):  # others are refused below
             options["labels"] = {**labels, KEEP_OUTPUT: ""}
-        spec, locks = given_spec(name, "", options), unfenced_locks(self.cluster)
+        spec, locks = spec_from_arguments(name, "", options), unfenced_locks(self.cluster)
         if backend.peer_format < ONE_COMMIT_FORMAT or not (
             started := await self._start(locks, spec)
         ):

@@ -67,8 +67,8 @@ async def outcomes_with_last_lines(member: StoreBackend, outcomes: Outcomes) -> 
     return tuple(found)
 
 
-async def late_with_last_lines(
-    member: StoreBackend, service_id: str, late: DeadlineExceeded
+async def timeout_with_last_lines(
+    member: StoreBackend, service_id: str, error: DeadlineExceeded
 ) -> DeadlineExceeded:
     """Return the timeout of a wait for a service, with the output of its latest failed task."""
     service = member.store.service(service_id)
@@ -79,10 +79,12 @@ async def late_with_last_lines(
     ]
     lines = await last_lines(member, max(failed, key=lambda one: one.created_at, default=None))
     if not lines:
-        return late
-    hint = [late.hint, "the last task that failed wrote:", *(f"  | {line}" for line in lines)]
-    details = {**late.details, "last_lines": list(lines)}
-    return DeadlineExceeded(late.message, hint=printable_lines(filter(None, hint)), details=details)
+        return error
+    hint = [error.hint, "the last task that failed wrote:", *(f"  | {line}" for line in lines)]
+    details = {**error.details, "last_lines": list(lines)}
+    return DeadlineExceeded(
+        error.message, hint=printable_lines(filter(None, hint)), details=details
+    )
 
 
 async def all_with_last_lines(

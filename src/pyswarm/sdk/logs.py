@@ -91,7 +91,7 @@ def rfc3339(time: float) -> str:
     return f"{stamp}.{nanoseconds:09d}Z"
 
 
-Which = Callable[["Store"], Iterable[Task]]
+TaskSelector = Callable[["Store"], Iterable[Task]]
 """A function that returns the tasks whose logs are wanted now. It raises ``NotFound`` once no more
 tasks can appear."""
 
@@ -153,13 +153,13 @@ class _LogStreamSource:
     def __init__(
         self,
         member: StoreBackend,
-        which: Which,
+        select_tasks: TaskSelector,
         query: core.LogQuery,
         is_one: bool,
         shown: dict[str, bool],
     ) -> None:
         self._member = member
-        self._which = which
+        self._select_tasks = select_tasks
         self._log_query = query
         self._is_single_task = is_one
         self._shown = shown
@@ -180,17 +180,17 @@ class _LogStreamSource:
         with self._scope:
             async with self._send, trio.open_nursery() as nursery:
                 try:
-                    await self._find(nursery)
+                    await self._follow_tasks(nursery)
                 except SwarmError as problem:
                     self._problem = problem
 
-    async def _find(self, nursery: trio.Nursery) -> None:
+    async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each later one."""
         member = self._member
         while True:
             pending = False
             try:
-                tasks = self._which(member.store)
+                tasks = self._select_tasks(member.store)
             except NotFound:
                 return  # the service or task was removed, so its open streams end too
             for task in tasks:
@@ -283,9 +283,9 @@ class LogOptions(TypedDict, total=False):
 
 
 def read_logs(
-    member: StoreBackend, which: Which, options: LogOptions, *, task_id: str = ""
+    member: StoreBackend, select_tasks: TaskSelector, options: LogOptions, *, task_id: str = ""
 ) -> Stream[TaskLine]:
-    """Yield the lines of the tasks that ``which`` finds, as they arrive; of a single task if
+    """Yield the lines of the tasks that ``select_tasks`` finds, as they arrive; of a single task if
     ``task_id`` is set.
 
     The lines of a task come in order. Lines that the reader has not taken stay on the nodes. If
@@ -296,4 +296,4 @@ def read_logs(
     given: dict[str, Any] = dict(options)
     shown = {name: bool(given.pop(name, False)) for name in ("timestamps", "details")}
     query = log_query(task_id, now=member.now(), **given)
-    return Stream(member.loop, _LogStreamSource(member, which, query, bool(task_id), shown))
+    return Stream(member.loop, _LogStreamSource(member, select_tasks, query, bool(task_id), shown))

@@ -95,7 +95,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
     async def _with_subnets(self, network_id: str, name: str) -> Network:
         """Wait for a custom IPAM driver, and remove the new network again if the driver fails."""
 
-        def answered(store: Store) -> Network | None:
+        def has_driver_answered(store: Store) -> Network | None:
             network: Network = store.need("network", network_id)
             if network.ipam_error:
                 raise FailedPrecondition(f"network {name} got no subnet: {network.ipam_error}")
@@ -103,7 +103,9 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
         try:
             await self._member.barrier()
-            return await self._member.wait_until(answered, timeout=core.REQUEST_TIMEOUT_S)
+            return await self._member.wait_until(
+                has_driver_answered, timeout=core.REQUEST_TIMEOUT_S
+            )
         except (FailedPrecondition, DeadlineExceeded):
             with suppress(SwarmError):
                 await self._member.request(RemoveNetwork(network_id))

@@ -108,7 +108,7 @@ class NodeHandle(Handle[Node], target="node"):
             require(self._backend, "drain_order")
         order_label = {} if order is None else {DRAIN_ORDER: str(order)}
 
-        await self._put(
+        await self._update_spec(
             lambda spec: {
                 "availability": Availability.DRAIN,
                 "labels": {**spec.labels, **order_label},
@@ -117,7 +117,7 @@ class NodeHandle(Handle[Node], target="node"):
         if wait:
             watcher = DrainWatcher(self.value, self._member.make_scheduler)
             await self._member.wait_until(
-                watcher.look, timeout=timeout, late=lambda: watcher.late(timeout or 0.0)
+                watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
             )
 
     @writes
@@ -144,11 +144,11 @@ class NodeHandle(Handle[Node], target="node"):
     async def label(self, **labels: str | None) -> None:
         """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
 
-        def kept(spec: NodeSpec) -> dict[str, Any]:
+        def new_labels(spec: NodeSpec) -> dict[str, Any]:
             merged: dict[str, Any] = {**spec.labels, **labels}
             return {"labels": {key: one for key, one in merged.items() if one is not None}}
 
-        await self._put(kept)
+        await self._update_spec(new_labels)
 
     @writes
     async def taint(self, name: str) -> None:
@@ -167,9 +167,9 @@ class NodeHandle(Handle[Node], target="node"):
     async def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
         ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``."""
-        await self._put(lambda spec: fields)
+        await self._update_spec(lambda spec: fields)
 
-    async def _put(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
+    async def _update_spec(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
         """Change the fields that ``fields`` returns for the current spec."""
         await self._change(
             lambda one: UpdateNode(one.id, one.version, attrs.evolve(one.spec, **fields(one.spec)))
@@ -210,16 +210,16 @@ SHOWN_MAX = 5  # the number of tasks that an error message names
 
 
 class DrainWatcher:
-    """Watches one drained node. Call :meth:`look` after each commit until it returns True."""
+    """Watches one drained node. Call :meth:`check` after each commit until it returns True."""
 
     def __init__(self, node: Node, make_scheduler: core.MakeScheduler) -> None:
         self._make_scheduler = make_scheduler
         self._id = node.id
         self._version = node.version
         self._name = node.hostname or node.id
-        self._left: dict[str, str] = {}  # tasks and why they stay, by name
+        self._remaining: dict[str, str] = {}  # tasks and why they stay, by name
 
-    def look(self, view: Reader) -> bool | None:
+    def check(self, view: Reader) -> bool | None:
         """Return True if the node is empty, or None if it may still become empty.
 
         Raises ``FailedPrecondition`` if none of the remaining tasks can leave, or if the node
@@ -240,7 +240,7 @@ class DrainWatcher:
         if not tasks:
             return True
         stuck = _obstacles(view, node, tasks, self._make_scheduler)
-        self._left = {
+        self._remaining = {
             f"{task.service_name}.{task.slot or self._name}": stuck.get(task.id, "is about to stop")
             for task in tasks
         }
@@ -248,19 +248,19 @@ class DrainWatcher:
             raise FailedPrecondition(
                 f"node {self._name} is not empty: {self._reasons()}",
                 hint="make room for them, or drain the node with the order stop-first",
-                details={"tasks": tuple(self._left)},
+                details={"tasks": tuple(self._remaining)},
             )
         return None
 
-    def late(self, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
         return DeadlineExceeded(
             f"node {self._name} is not empty after {timeout:g} s: {self._reasons()}",
-            details={"tasks": tuple(self._left)},
+            details={"tasks": tuple(self._remaining)},
         )
 
     def _reasons(self) -> str:
-        shown = [f"{name} {reason}" for name, reason in self._left.items()]
+        shown = [f"{name} {reason}" for name, reason in self._remaining.items()]
         more = [f"and {len(shown) - SHOWN_MAX} more"] if len(shown) > SHOWN_MAX else []
         return "; ".join([*shown[:SHOWN_MAX], *more])
 

@@ -244,7 +244,7 @@ class Objects(ApiObject, Generic[S]):
         """Create the object, or update the one of that name whatever its generation. Without
         ``labels``, an existing object keeps its own."""
 
-        async def once() -> ObjectHandle[S]:
+        async def attempt() -> ObjectHandle[S]:
             found = await self._requests._find(self.kind, checked_name(name))
             if found is None:
                 return await self.create(name, spec, labels=labels)
@@ -258,7 +258,7 @@ class Objects(ApiObject, Generic[S]):
                     return await self.create(name, spec, labels=labels)
             return handle
 
-        return await retry_on_conflict(once, (AlreadyExists, OutOfSequence), APPLY_TRIES)
+        return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
     @local
     async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
@@ -291,14 +291,14 @@ class Objects(ApiObject, Generic[S]):
         begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
         """
         name = None if name is None else checked_name(name).lower()
-        changes = _Changes(self, name, _label_filters(label))
+        changes = _ChangeSource(self, name, _label_filters(label))
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def __repr__(self) -> str:
         return f"<Objects {self.kind}>"
 
 
-APPLY_TRIES = 1000
+APPLY_ATTEMPTS = 1000
 """The limit is high because many writers may apply the same object at once, and only one of them
 succeeds in each round."""
 
@@ -325,7 +325,7 @@ def _label_filters(label: str | Sequence[str]) -> list[str]:
     return labels
 
 
-class _Changes(Generic[S]):
+class _ChangeSource(Generic[S]):
     """The source of :meth:`Objects.watch`."""
 
     def __init__(self, objects: Objects[S], name: str | None, labels: list[str]) -> None:

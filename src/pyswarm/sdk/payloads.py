@@ -140,11 +140,11 @@ class _Payloads(Collection[H]):
         else:
             if data is None:
                 raise InvalidArgument(f"{self.handle.kind} needs a payload, or a driver")
-            sealed = await self._sealed(data, templating)
+            sealed = await self._seal_payload(data, templating)
         create: Any = self.create_class
         return self._wrap(await self._member.request(create(spec, sealed)))
 
-    async def _sealed(self, data: Source, templating: str = "") -> Sealed:
+    async def _seal_payload(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
         plain = await read_payload(kind, data)
         core.check_payload_size(kind, len(plain))
@@ -167,7 +167,7 @@ class _Payloads(Collection[H]):
         stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         kind: Any = self.handle.kind
-        sealed = await self._sealed(data)
+        sealed = await self._seal_payload(data)
         return self._wrap(
             await rotate(
                 self._member, kind, trimmed(name), sealed, timeout=timeout, remove_old=remove_old

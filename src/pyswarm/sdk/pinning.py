@@ -18,13 +18,14 @@ async def pin_image(
     spec: ServiceSpec,
     *,
     current: ServiceSpec | None = None,
-    anew: bool = False,
-    asks: bool = True,
+    force_resolve: bool = False,
+    resolve: bool = True,
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Return ``spec`` with its image pinned and credentials sealed, and all its warnings.
+    """Return ``spec`` with its image pinned and its credentials sealed, and all its warnings.
 
-    With a ``current`` spec, the registry is asked only if the image differs; with ``anew`` (a user
-    set the image, perhaps to the same tag), always; without ``asks``, never.
+    With a ``current`` spec, the registry is queried only if the image differs from it.
+    ``force_resolve`` queries it regardless, which is needed when a user has set the image, perhaps
+    to the same tag. With ``resolve=False`` the registry is never queried.
     """
     check_spec(spec, current)  # the refusal must not wait for a registry
     auth = spec.task.container.registry_auth if spec.task.container is not None else ""
@@ -32,13 +33,13 @@ async def pin_image(
     if sealed is not None:
         auth = (await member.open_sealed(sealed)).decode("utf-8", "replace")
     warning = ""
-    kept = core.keep_pinned(spec, current) if current is not None and not anew else None
+    kept = core.keep_pinned(spec, current) if current is not None and not force_resolve else None
     if kept is not None:
         spec = kept
-    elif asks and (current is None or anew or _image(spec) != _image(current)):
+    elif resolve and (current is None or force_resolve or _image(spec) != _image(current)):
         spec, warning = await core.pin(member.images, spec, auth=auth)
     if auth and sealed is None:
-        spec = await _sealed(member, spec, current, auth)
+        spec = await _with_sealed_auth(member, spec, current, auth)
     return spec, (*([warning] if warning else []), *member.ignored_settings(spec))
 
 
@@ -46,7 +47,7 @@ def _image(spec: ServiceSpec) -> str:
     return spec.task.container.image if spec.task.container is not None else ""
 
 
-async def _sealed(
+async def _with_sealed_auth(
     member: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None, auth: str
 ) -> ServiceSpec:
     """Return ``spec`` with sealed credentials. If ``current`` has the same credentials, its

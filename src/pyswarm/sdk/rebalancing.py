@@ -44,7 +44,7 @@ class Rebalanced(Serializable):
 
 
 class RebalanceWatcher:
-    """Watches the moves. Call :meth:`look` after each commit until it returns the result."""
+    """Watches the moves. Call :meth:`check` after each commit until it returns the result."""
 
     def __init__(self, moves: tuple[core.Move, ...], version: int) -> None:
         self._moves = moves
@@ -52,7 +52,7 @@ class RebalanceWatcher:
         self._made: dict[core.Move, None] = {}
         self._failure = ""
 
-    def look(self, view: Store) -> Rebalanced | None:
+    def check(self, view: Store) -> Rebalanced | None:
         """Return the result once nothing moves any more."""
         if view.version < self._version:
             return None
@@ -88,7 +88,7 @@ class RebalanceWatcher:
             self._failure = f"{move.service}.{move.slot} could not move to {move.target}: {reason}"
         return bool(old.move_to)
 
-    def late(self, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
         return DeadlineExceeded(
             f"{len(self._made)} of {len(self._moves)} tasks moved within {timeout:g} s",
@@ -96,7 +96,7 @@ class RebalanceWatcher:
         )
 
 
-async def rebalanced(
+async def rebalance(
     member: StoreBackend,
     services: str | Sequence[str] | None,
     max_moves: int | None,
@@ -114,5 +114,5 @@ async def rebalanced(
     version = (await member.barrier()).version
     watch = RebalanceWatcher(moves, version)
     return await member.wait_until(
-        watch.look, timeout=timeout, late=lambda: watch.late(timeout or 0.0)
+        watch.check, timeout=timeout, late=lambda: watch.timeout_error(timeout or 0.0)
     )

@@ -64,10 +64,10 @@ async def resolve(member: StoreBackend, name: str) -> Resolved:
     own, id = member.names, member.node_id
     if member.is_manager:
         return await member.read(
-            lambda store: _found(candidate_names(store, wanted), own, id, wanted, store)
+            lambda store: _look_up(candidate_names(store, wanted), own, id, wanted, store)
         )
     member.check_alive()
-    return _found(own, own, id, wanted, None)  # a worker has no store to read
+    return _look_up(own, own, id, wanted, None)  # a worker has no store to read
 
 
 def candidate_names(store: Reader, name: str) -> core.Names:
@@ -77,11 +77,11 @@ def candidate_names(store: Reader, name: str) -> core.Names:
     for service in _candidates(store, name):
         for id in dict.fromkeys([one.target for one in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
-            there = core.service_on(id, service)
+            own_network = core.service_on(id, service)
             tasks = [core.task_on(id, one, store) for one in store.tasks_of_service(service.id)]
             updates[id] = attrs.evolve(
                 before,
-                services=(*before.services, *([there] if there is not None else [])),
+                services=(*before.services, *([own_network] if own_network is not None else [])),
                 members=(*before.members, *[one for one in tasks if one is not None]),
             )
     view.learn(updates.values(), full=True)
@@ -96,8 +96,8 @@ def _candidates(store: Reader, name: str) -> list[Service]:
     task = next((one for label in labels if (one := store.task(label)) is not None), None)
     if task is not None and (owner := store.service(task.service_id)) is not None:
         return [owner]
-    meant = (base, base.rpartition(".")[0])
-    return [one for one in store.services() if any(own in meant for own in _names_of(one))]
+    suggestion = (base, base.rpartition(".")[0])
+    return [one for one in store.services() if any(own in suggestion for own in _names_of(one))]
 
 
 def _names_of(service: Service) -> Iterator[str]:
@@ -106,34 +106,34 @@ def _names_of(service: Service) -> Iterator[str]:
         yield from [alias.lower() for alias in config.aliases]
 
 
-def _found(
+def _look_up(
     names: core.Names, own: core.Names, node_id: str, name: str, store: Reader | None
 ) -> Resolved:
     for id in names.view.networks:
-        there = own.view.networks.get(id)
-        node = there.members.get(node_id) if there is not None else None
+        own_network = own.view.networks.get(id)
+        node = own_network.members.get(node_id) if own_network is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
-        is_here = there is not None and (node is None or not node.host)
+        is_here = own_network is not None and (node is None or not node.host)
         found = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
         if found is not None and found.exists:
             records = found.more or found.records
             addresses = tuple([one.value for one in records if one.is_address])
             return Resolved(name, addresses, is_here)
-    raise _unknown(name, own, store)
+    raise _not_found_error(name, own, store)
 
 
-def _unknown(name: str, own: core.Names, store: Reader | None) -> NotFound:
+def _not_found_error(name: str, own: core.Names, store: Reader | None) -> NotFound:
     service = store.by_name("service", name) if store is not None else None
     if service is not None:
         ports = service.endpoint.ports if service.endpoint is not None else ()
-        open_at = [str(one.published_port) for one in ports if one.published_port]
+        published = [str(one.published_port) for one in ports if one.published_port]
         hint = "attach one with networks=[…]"
-        if open_at:
-            hint += f"; its published port {', '.join(open_at)} is open on every node"
+        if published:
+            hint += f"; its published port {', '.join(published)} is open on every node"
         return NotFound(f"service {name} is on no network, so it has no address", hint=hint)
     known: Iterable[str] = own.all_of(own.view.networks)
     if store is not None:
         known = (one for service in store.services() for one in _names_of(service))
     near = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
-    meant = f", did you mean {near[0]}?" if near else ""
-    return NotFound(f"no service or task is called {name}{meant}")
+    suggestion = f", did you mean {near[0]}?" if near else ""
+    return NotFound(f"no service or task is called {name}{suggestion}")

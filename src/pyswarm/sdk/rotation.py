@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from pyswarm.store import Reader
 
 
-def old_and_next(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
+def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
     """Return the versions to replace (the named one first, then the later ones) and the name of
     their successor. Raises ``NotFound``.
     """
@@ -58,7 +58,7 @@ def old_and_next(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Pa
     return core.versions(view, kind, name, ())[::-1], core.next_name(view, kind, name, ())
 
 
-def with_new(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:
+def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:
     """Return ``spec`` with the new version in place of the old ids, under the same targets."""
 
     def change(reference: Reference) -> Any:
@@ -83,20 +83,20 @@ async def rotate(
 ) -> core.Payload:
     """See ``cluster.secrets.rotate``."""
 
-    def late() -> DeadlineExceeded:
+    def timeout_error() -> DeadlineExceeded:
         return DeadlineExceeded(
             f"the rotation of {kind} {name} did not end within {timeout:g} s",
             hint="the running updates continue, and the old version still exists",
         )
 
     begin = partial(_run_rotation, member, kind, name, sealed, remove_old)
-    return await with_timeout(begin, timeout, late)
+    return await with_timeout(begin, timeout, timeout_error)
 
 
 async def _run_rotation(
     member: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
 ) -> core.Payload:
-    versions, next_name = await member.read(lambda view: old_and_next(view, kind, name))
+    versions, next_name = await member.read(lambda view: find_versions(view, kind, name))
     old, ids = versions[0], tuple(version.id for version in versions)
     core.check_name(next_name)
     if old.spec.driver is not None:
@@ -106,17 +106,21 @@ async def _run_rotation(
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
     new: core.Payload = await member.request(create(spec, sealed))
-    users = await member.read(lambda view: _users(view, kind, ids))
+    users = await member.read(lambda view: _services_using(view, kind, ids))
     # An unused later version may have been created by hand for future use, so it is kept.
     to_remove = [
-        one for one in versions if one is old or any(_refers(user.spec.task, one) for user in users)
+        one
+        for one in versions
+        if one is old or any(_refers_to(user.spec.task, one) for user in users)
     ]
     results: dict[str, str] = {}
     refusals: dict[str, SwarmError] = {}
     with first_error():
         async with trio.open_nursery() as nursery:
             for service in users:
-                nursery.start_soon(_move, member, service.id, ids, new, results, refusals)
+                nursery.start_soon(
+                    _migrate_service, member, service.id, ids, new, results, refusals
+                )
     if users and len(refusals) == len(users):
         with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
             await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
@@ -138,13 +142,13 @@ async def _run_rotation(
     return new
 
 
-def _users(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
+def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
     """Return the services that use one of these versions, each once."""
     found = {one.id: one for id in ids for one in view.services_using(kind, id)}
     return list(found.values())
 
 
-async def _move(
+async def _migrate_service(
     member: StoreBackend,
     service_id: str,
     old: Collection[str],
@@ -179,15 +183,15 @@ async def _move(
 async def _update(
     member: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
 ) -> Service | None:
-    async def once() -> Any:
+    async def attempt() -> Any:
         current = await member.read(lambda view: view.service(service_id))
-        spec = with_new(current.spec, old, new) if current is not None else None
+        spec = with_new_version(current.spec, old, new) if current is not None else None
         if current is None or spec is None or spec == current.spec:
             return None
         return await member.request(UpdateService(current.id, current.version, spec))
 
     with suppress(NotFound):
-        written: Service | None = await retry_on_conflict(once)
+        written: Service | None = await retry_on_conflict(attempt)
         return written
     return None
 
@@ -198,7 +202,7 @@ async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> N
     def is_free(view: Reader) -> bool | None:
         if view.services_using(kind, old.id):
             return False
-        return None if any(_needs(task, old) for task in view.tasks()) else True
+        return None if any(_task_needs(task, old) for task in view.tasks()) else True
 
     if await member.wait_until(is_free):
         try:
@@ -207,9 +211,9 @@ async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> N
             return  # it is in use again, or was removed concurrently
 
 
-def _needs(task: Task, old: core.Payload) -> bool:
-    return core.is_wanted(task) and _refers(task.spec, old)
+def _task_needs(task: Task, old: core.Payload) -> bool:
+    return core.is_wanted(task) and _refers_to(task.spec, old)
 
 
-def _refers(spec: TaskSpec, old: core.Payload) -> bool:
+def _refers_to(spec: TaskSpec, old: core.Payload) -> bool:
     return (kind_of(old), old.id) in names_in(spec)

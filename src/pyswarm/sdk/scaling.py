@@ -55,23 +55,23 @@ class Autoscaler(ApiObject):
         while True:
             await trio.sleep(self._every)
             try:
-                await self._ask()
+                await self._apply_rule()
                 self._problem = ""
             except NotFound as gone:
                 self.last = str(gone)
                 return
             # Including errors of the rule; the service stays unchanged.
             except Exception as problem:
-                self._note(problem)
+                self._record_error(problem)
 
-    def _note(self, problem: Exception) -> None:
+    def _record_error(self, problem: Exception) -> None:
         self.last = exception_text(problem)
         if self.last != self._problem:
             self._problem = self.last
             fields = {"service": self.service.name, "error": self.last, "exc": problem}
             log_event(self._backend.node_id, "autoscale.failed", "warning", fields)
 
-    async def _ask(self) -> None:
+    async def _apply_rule(self) -> None:
         load = await self.measure()
         answer = await call_user(self._rule, load)
         chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
@@ -110,7 +110,7 @@ class Autoscaler(ApiObject):
 
 
 @attrs.frozen
-class Scaling:
+class ScalingOptions:
     """The arguments of ``cluster.autoscale``."""
 
     rule: core.Rule | None
@@ -136,10 +136,12 @@ class Scaling:
 
 
 @asynccontextmanager
-async def autoscaled(services: Any, service: Any, how: Scaling) -> AsyncIterator[Autoscaler]:
+async def autoscale(
+    services: Any, service: Any, options: ScalingOptions
+) -> AsyncIterator[Autoscaler]:
     """Scale a service (a handle or a name) during this block. Raises what the first measurement
     raises."""
-    scaler = how.scaler(await services.get(service) if isinstance(service, str) else service)
+    scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
     await scaler.measure()
     async with beside(scaler.run):
         yield scaler

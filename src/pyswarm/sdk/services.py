@@ -41,8 +41,8 @@ from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import (
     all_with_last_lines,
-    late_with_last_lines,
     outcomes_with_last_lines,
+    timeout_with_last_lines,
 )
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.operations import reads, streams, writes
@@ -135,7 +135,7 @@ class ServiceHandle(Handle[Service], target="service"):
             wanted = changed(current.spec, changes, network_id=lambda name: ids.get(name, name))
             wanted = await resolve_references(self._member, wanted)
             wanted, self.warnings = await pin_image(
-                self._member, wanted, current=current.spec, anew="image" in changes
+                self._member, wanted, current=current.spec, force_resolve="image" in changes
             )
             return _update(current, wanted)
 
@@ -146,7 +146,7 @@ class ServiceHandle(Handle[Service], target="service"):
         spec = await resolve_references(self._member, core.with_force_count(spec, self.value.spec))
         spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
 
-        async def once() -> None:
+        async def attempt() -> None:
             current = await self._member.read(self._current)
             if (current.spec_version, current.spec_written) != seen:
                 raise OutOfSequence(
@@ -154,9 +154,9 @@ class ServiceHandle(Handle[Service], target="service"):
                     hint="the service was changed concurrently: call refresh() on the handle and "
                     "retry",
                 )
-            await self._ask(_update(current, spec))
+            await self._send_request(_update(current, spec))
 
-        await retry_on_conflict(once)
+        await retry_on_conflict(attempt)
 
     @chained
     @writes
@@ -229,10 +229,10 @@ class ServiceHandle(Handle[Service], target="service"):
                 lambda view: None if (found := watcher.check(view)) is None else (found,),
                 lambda found: core.monitor_time_left(found[0], member.now()) if monitored else 0.0,
                 timeout=timeout,
-                late=lambda: watcher.timeout_error(timeout or 0.0),
+                timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
             )
-        except DeadlineExceeded as late:
-            raise await late_with_last_lines(member, self.id, late) from None
+        except DeadlineExceeded as error:
+            raise await timeout_with_last_lines(member, self.id, error) from None
         self.value = outcome.service
         return (await outcomes_with_last_lines(member, (outcome,)))[0]
 
@@ -241,11 +241,11 @@ class ServiceHandle(Handle[Service], target="service"):
         """Return the service's progress: slots wanted and done, and what the others wait for."""
         watcher = core.ConvergenceWatcher(self.value, self._member.make_scheduler)
 
-        def look(store: Reader) -> core.Progress:
+        def read_progress(store: Reader) -> core.Progress:
             watcher.check(store)
             return watcher.progress
 
-        return await self._member.read(look)
+        return await self._member.read(read_progress)
 
     @streams
     def update_progress(self) -> Stream[UpdateStep]:
@@ -276,12 +276,12 @@ class ServiceHandle(Handle[Service], target="service"):
         removed. Raises ``InvalidArgument``.
         """
 
-        def those(store: Store) -> Iterable[Task]:
+        def select_tasks(store: Store) -> Iterable[Task]:
             if store.service(self.id) is None:
                 raise NotFound(f"service {self.id} not found")
             return store.tasks_of_service(self.id)
 
-        return read_logs(self._member, those, options)
+        return read_logs(self._member, select_tasks, options)
 
 
 async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
@@ -318,7 +318,7 @@ class Services(Collection[ServiceHandle], target="services"):
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
         check_keywords(options)
-        wanted = await resolve_references(self._member, given_spec(spec, name, options))
+        wanted = await resolve_references(self._member, spec_from_arguments(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
         return self._wrap_with_warnings(await self._member.request(CreateService(wanted)), warnings)
 
@@ -346,7 +346,7 @@ class Services(Collection[ServiceHandle], target="services"):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec."""
-        wanted = given_spec(spec, name, options)
+        wanted = spec_from_arguments(spec, name, options)
         errors = (AlreadyExists, NotFound, OutOfSequence)  # the service was changed concurrently
         return await retry_on_conflict(lambda: self._apply(wanted), errors)
 
@@ -371,7 +371,7 @@ def _check_count(replicas: int) -> None:
     Replicated(replicas)  # the constructor validates the count before anything is sent
 
 
-def given_spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
+def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
     """Return the spec that the arguments of ``create`` describe."""
     if name and spec is not None:
         raise InvalidArgument("give the name once: as the first argument, or as name=")

@@ -51,7 +51,7 @@ from pyswarm.sdk.deployment import (
     with_auth,
     with_credentials,
 )
-from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
+from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import outcomes_with_last_lines
 from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import ListFilters
@@ -147,11 +147,11 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     async def tasks(self) -> list[TaskHandle]:
         """Return the tasks of the stack's services, ended ones included."""
 
-        def look(store: Store) -> list[Any]:
+        def read_tasks(store: Store) -> list[Any]:
             services = self._current(store).services
             return [task for one in services for task in store.tasks_of_service(one.id)]
 
-        return [TaskHandle(self._member, task) for task in await self._member.read(look)]
+        return [TaskHandle(self._member, task) for task in await self._member.read(read_tasks)]
 
     @reads
     async def wait_converged(
@@ -169,10 +169,10 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         watch = _StackWatcher(stack.services, self._member, monitored=monitored)
         outcomes = await wait_stable(
             self._member,
-            watch.look,
+            watch.check,
             lambda found: watch.unproven_s(found, self._member.now()),
             timeout=timeout,
-            late=lambda: watch.late(self.name, timeout or 0.0),
+            timeout_error=lambda: watch.timeout_error(self.name, timeout or 0.0),
         )
         return StackOutcome(self.name, await outcomes_with_last_lines(self._member, outcomes))
 
@@ -189,13 +189,13 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             core.rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
         )
 
-        async def once() -> Together:
+        async def attempt() -> Together:
             request = await self._member.read(ask)
             await self._member.request(request)
             return request
 
-        await remove_rest(self._member, await retry_on_conflict(once))
-        self.value = await self._member.read(partial(_deployed, self.name))
+        await remove_unused_networks(self._member, await retry_on_conflict(attempt))
+        self.value = await self._member.read(partial(_find_deployed, self.name))
 
     @writes
     async def remove(self, *, timeout: float | None = None) -> None:
@@ -223,7 +223,7 @@ class _StackWatcher:
         self._monitored = monitored
         self._found: dict[str, core.Outcome | None] = {}
 
-    def look(self, view: Store) -> tuple[core.Outcome, ...] | None:
+    def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
         found = {
             name: watcher.check(view)
@@ -234,7 +234,9 @@ class _StackWatcher:
         }
         if any(isinstance(one, core.Failed | core.Blocked) for one in found.values()):
             for name, one in found.items():  # a service is created after those that it waits for
-                found[name] = _check_crash_loop(view, one) or _held(view, name, found)
+                found[name] = _check_crash_loop(view, one) or _blocked_by_dependency(
+                    view, name, found
+                )
         self._found = found
         outcomes = tuple(one for one in found.values() if one is not None)
         return outcomes if len(outcomes) == len(found) else None
@@ -247,7 +249,7 @@ class _StackWatcher:
         period = None if monitored else MIN_UPTIME_S
         return max((core.monitor_time_left(one, now, period) for one in running), default=0.0)
 
-    def late(self, stack: str, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
         in_progress = [name for name, one in self._found.items() if one is None]
         description = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
@@ -271,7 +273,9 @@ def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome
     return core.repeated_failure(view, outcome.service, even_running=True) or outcome
 
 
-def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> core.Blocked | None:
+def _blocked_by_dependency(
+    view: Reader, name: str, found: Mapping[str, core.Outcome | None]
+) -> core.Blocked | None:
     """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
     others = core.awaited_services(view, service)
@@ -279,7 +283,7 @@ def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> 
     return core.blocked_by_dependencies(service, [one for one in stuck if one.id in others])
 
 
-async def remove_rest(member: StoreBackend, request: Together) -> None:
+async def remove_unused_networks(member: StoreBackend, request: Together) -> None:
     """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
     changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
@@ -303,13 +307,13 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
         tasks = (task for id in ids for task in view.tasks_of_service(id))
         return None if any(not core.is_on_down_node(view, task) for task in tasks) else True
 
-    def late() -> SwarmError:
+    def timeout_error() -> SwarmError:
         return DeadlineExceeded(
             f"tasks of stack {name} did not end within {timeout:g} s",
             hint="they are being stopped; remove the stack again for its networks",
         )
 
-    await member.wait_until(is_quiet, timeout=timeout, late=late)
+    await member.wait_until(is_quiet, timeout=timeout, late=timeout_error)
     if stack.networks:
         await member.request(Together(tuple(RemoveNetwork(one.id) for one in stack.networks)))
 
@@ -360,7 +364,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             stack = await with_credentials(stack)
         await compare_secrets(self._member, stack)
         make_draft = partial(self._draft, stack, prune, resolve_image)
-        for tries_left in reversed(range(CHANGE_TRIES)):
+        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             draft = await make_draft()
             try:
                 await self._write(draft)
@@ -373,8 +377,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
                     raise _with_location(error, stack) from None
             except SwarmError as error:
                 raise _with_location(error, stack) from None
-        await remove_rest(self._member, draft.request)
-        handle = self._wrap(await self._member.read(partial(_deployed, stack.name)))
+        await remove_unused_networks(self._member, draft.request)
+        handle = self._wrap(await self._member.read(partial(_find_deployed, stack.name)))
         handle.warnings = draft.warnings
         return handle
 
@@ -423,14 +427,14 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """
         name = trimmed(name)
 
-        def look(store: Store) -> tuple[list[Any], ...]:
+        def read_objects(store: Store) -> tuple[list[Any], ...]:
             services = [*store.services()]
             if not everything:
                 services = [*core.deployed_stack(store, name).services]
             kinds = ("network", "config", "node")
             return services, *([*store.all(kind)] for kind in kinds)
 
-        services, networks, configs, nodes = await self._member.read(look)
+        services, networks, configs, nodes = await self._member.read(read_objects)
         used = {
             one.config_id
             for service in services
@@ -484,7 +488,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         return [self._wrap(value) for value in found]
 
 
-def _deployed(name: str, store: Store) -> core.DeployedStack:
+def _find_deployed(name: str, store: Store) -> core.DeployedStack:
     """Return the deployed stack, or an empty one if the files define no objects."""
     try:
         return core.deployed_stack(store, name)

@@ -62,7 +62,7 @@ class Stream(Generic[T]):
         self._is_closed = False
         self._is_iterated = self._is_managed = self._is_abandoned = False
         self._readers: list[trio.CancelScope] = []
-        self._turn = trio.Lock()
+        self._read_lock = trio.Lock()
         self._items_since_yield = 0  # items fetched since this stream last yielded to the loop
 
     def __aiter__(self) -> Self:
@@ -162,7 +162,7 @@ class Stream(Generic[T]):
                         self._is_opened = True
                     items = () if only_open else await self._source.take()
                 finally:
-                    self._turn.release()
+                    self._read_lock.release()
             finally:
                 self._readers.remove(scope)
             if items is None:
@@ -174,12 +174,12 @@ class Stream(Generic[T]):
     async def _acquire_source(self) -> None:
         """Wait until no other reader uses the source. This yields to other tasks once every few
         items and not before each one, since an iteration of the loop costs more than an item."""
-        if self._turn.locked() or self._items_since_yield >= ITEMS_PER_YIELD:
+        if self._read_lock.locked() or self._items_since_yield >= ITEMS_PER_YIELD:
             self._items_since_yield = 0
-            await self._turn.acquire()
+            await self._read_lock.acquire()
         else:
             await trio.lowlevel.checkpoint_if_cancelled()
-            self._turn.acquire_nowait()
+            self._read_lock.acquire_nowait()
 
     async def take(self, most: int) -> list[T] | None:
         """Return the next items, at least one and at most ``most``, or None at the end."""

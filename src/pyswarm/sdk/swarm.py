@@ -26,7 +26,7 @@ from pyswarm.sdk.backends.protocols import (
     require_node,
     supports,
 )
-from pyswarm.sdk.events import blanked
+from pyswarm.sdk.events import without_secrets
 from pyswarm.sdk.handles import Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import all_with_last_lines, with_last_lines
 from pyswarm.sdk.nodes import NodeHandle
@@ -43,7 +43,7 @@ def own_node(member: Backend) -> NodeHandle:
 
 async def swarm_object(member: StoreBackend) -> Swarm:
     """Return the swarm object without its secret fields."""
-    found: Swarm = blanked(await member.read(lambda store: store.swarm))
+    found: Swarm = without_secrets(await member.read(lambda store: store.swarm))
     return found
 
 
@@ -86,11 +86,11 @@ async def join_token(member: StoreBackend, role: Role | str) -> str:
     """Return the token with which a node joins as ``role``."""
     wanted = _role(role)
 
-    def look(store: Reader) -> str:
+    def read_token(store: Reader) -> str:
         root = store.swarm.root_ca
         return root.manager_token if wanted is Role.MANAGER else root.worker_token
 
-    return await member.read(look)
+    return await member.read(read_token)
 
 
 async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
@@ -114,16 +114,16 @@ RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slo
 
 async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
-    _changed(SwarmSpec(), settings)
+    _with_settings(SwarmSpec(), settings)
     written = await change_swarm(
         member,
         lambda swarm: with_fresh_key(
-            UpdateSwarm(swarm.version, _changed(swarm.spec, settings)), swarm
+            UpdateSwarm(swarm.version, _with_settings(swarm.spec, settings)), swarm
         ),
     )
     if "autolock" in settings:
         await member.wait_unlock_key_in_use(written)
-    shown: Swarm = blanked(written)
+    shown: Swarm = without_secrets(written)
     return shown
 
 
@@ -135,7 +135,7 @@ async def reschedule(member: StoreBackend) -> None:
     )
 
 
-def _changed(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
+def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     fields = dict(settings)
     raft = {name: fields.pop(name) for name in RAFT_SETTINGS if name in fields}
     if raft:

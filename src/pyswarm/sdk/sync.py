@@ -38,17 +38,17 @@ class SyncProxy:
         def __getattr__(self, name: str) -> Any:
             if name in ("_loop", "_wrapped"):
                 raise AttributeError(name)
-            found = getattr(self._need(name), name)
+            found = getattr(self._require_wrapped(name), name)
             if inspect.ismethod(found):
                 return functools.partial(self._call, name)
             return to_blocking(self._loop, found)
 
-    def _need(self, name: str) -> Any:
+    def _require_wrapped(self, name: str) -> Any:
         """Return the wrapped object, in order to access its attribute ``name``."""
         return self._wrapped
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
-        target = self._need(name)
+        target = self._require_wrapped(name)
         # Such a method also works after the node's loop has ended.
         if own := getattr(type(target), f"_blocking_{name}", None):
             return own(target, *args, **kwargs)
@@ -233,7 +233,7 @@ class Startable(SyncProxy, Generic[T]):
                 hint="close that object",
             )
 
-    def _need(self, name: str) -> Any:
+    def _require_wrapped(self, name: str) -> Any:
         if self._wrapped is None:
             noun = type(self).__name__
             raise NotStarted(
@@ -301,6 +301,6 @@ def _constructor(original: type, function: Callable[..., Any]) -> Callable[..., 
 
 def _property(name: str, original: object) -> property:
     def get(self: SyncProxy) -> Any:
-        return to_blocking(self._loop, getattr(self._need(name), name))
+        return to_blocking(self._loop, getattr(self._require_wrapped(name), name))
 
     return property(get, doc=original.__doc__)

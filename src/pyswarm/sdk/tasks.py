@@ -102,11 +102,11 @@ class TaskHandle(Handle[Task], target="task"):
         ended. Raises ``InvalidArgument``.
         """
 
-        def this(store: Store) -> list[Task]:
+        def select_task(store: Store) -> list[Task]:
             task = store.task(self.id)
             return [] if task is None else [task]
 
-        return read_logs(self._member, this, options, task_id=self.id)
+        return read_logs(self._member, select_task, options, task_id=self.id)
 
     @writes
     async def remove(self) -> None:

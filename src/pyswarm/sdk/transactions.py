@@ -20,7 +20,7 @@ from pyswarm.model.change import ServiceChanges, changed
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
-from pyswarm.sdk.handles import CHANGE_TRIES, Handle
+from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm.sdk.networks import NetworkHandle, network_spec
 from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
@@ -28,7 +28,7 @@ from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
 from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm.sdk.pinning import pin_image
-from pyswarm.sdk.services import ServiceHandle, given_spec
+from pyswarm.sdk.services import ServiceHandle, spec_from_arguments
 from pyswarm.sdk.sources import Source, read_payload, with_host_paths
 
 Write = tuple[Any, ...]
@@ -112,7 +112,7 @@ class ServiceWrites(ApiObject):
 
     def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
         """Create a service from a spec, or from a name and keywords."""
-        self._tx._add("create", "service", given_spec(spec, "", options))
+        self._tx._add("create", "service", spec_from_arguments(spec, "", options))
 
     def update(
         self,
@@ -208,15 +208,15 @@ class ObjectWrites(ApiObject, Generic[S]):
     ) -> None:
         """Replace the spec or labels of an object. With neither, only check that the object has not
         changed since the handle read it."""
-        self._tx._add("update", "object", *self._checked(handle)._change(spec, labels))
+        self._tx._add("update", "object", *self._check_handle(handle)._change(spec, labels))
         self._tx._handle_backends[handle._backend] = None
 
     def remove(self, handle: ObjectHandle[S]) -> None:
         """Remove an object."""
-        self._tx._add("remove", "object", self._checked(handle).id, handle.generation)
+        self._tx._add("remove", "object", self._check_handle(handle).id, handle.generation)
         self._tx._handle_backends[handle._backend] = None
 
-    def _checked(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
+    def _check_handle(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
         if not isinstance(handle, ObjectHandle) or handle.kind != self._objects.kind:
             raise _not_a_handle(self._objects.kind, handle)
         return handle
@@ -233,7 +233,7 @@ class TransactionRequests(ApiObject, target="transactions"):
         check_not_worker(self._member, "transactions")
         # The swarm itself changes a service's version, for example as an update proceeds. That is
         # no conflict, so the request is repeated for as long as the spec is the one that was read.
-        for tries_left in reversed(range(CHANGE_TRIES)):
+        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             expected: list[tuple[str, str, int]] = []
             steps = [await self._step(write, expected) for write in changes]
             try:
@@ -258,18 +258,18 @@ class TransactionRequests(ApiObject, target="transactions"):
                 return requests.CreateNetwork(spec)
             case "create", kind, spec, data:
                 _, collection, create, _ = _PAYLOADS[kind]
-                return create(spec, await collection(member)._sealed(data, spec.templating))
+                return create(spec, await collection(member)._seal_payload(data, spec.templating))
             case "update", "service", seen, wanted:
-                return await self._service_update(await self._unchanged(seen), wanted)
+                return await self._service_update(await self._check_unchanged(seen), wanted)
             case "update", kind, seen, labels:
                 return _PAYLOADS[kind][3](seen.id, seen.version, labels)
             case "remove", kind, seen:
-                current = await self._unchanged(seen) if kind == "service" else seen
+                current = await self._check_unchanged(seen) if kind == "service" else seen
                 expected.append((kind, seen.id, current.version))
                 return _REMOVE[kind](seen.id)
         raise InvalidArgument("a transaction has an unknown change", hint="upgrade the daemon")
 
-    async def _unchanged(self, seen: Service) -> Service:
+    async def _check_unchanged(self, seen: Service) -> Service:
         """Return the present state of a service. Raises ``OutOfSequence`` if it has a new spec."""
         current: Service = await self._member.read(lambda store: store.need("service", seen.id))
         if (current.spec_version, current.spec_written) != (seen.spec_version, seen.spec_written):
@@ -282,7 +282,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     async def _service_update(self, current: Service, wanted: Any) -> requests.UpdateService:
         if isinstance(wanted, ServiceSpec):
-            spec, anew = core.with_force_count(wanted, current.spec), False
+            spec, force_resolve = core.with_force_count(wanted, current.spec), False
         else:
             store = await self._member.barrier()
 
@@ -291,8 +291,10 @@ class TransactionRequests(ApiObject, target="transactions"):
                 return str(getattr(store.by_name("network", name), "id", name))
 
             spec = changed(current.spec, wanted, network_id=network_id)
-            anew = "image" in wanted
-        spec, _ = await pin_image(self._member, spec, current=current.spec, anew=anew)
+            force_resolve = "image" in wanted
+        spec, _ = await pin_image(
+            self._member, spec, current=current.spec, force_resolve=force_resolve
+        )
         return requests.UpdateService(current.id, current.version, spec)
 
 

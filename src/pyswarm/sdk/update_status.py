@@ -96,7 +96,7 @@ class UpdateSource:
         member = self._member
         while True:
             member.check_alive()
-            step = self.look(member.store, member.now())
+            step = self.current_step(member.store, member.now())
             if step != self._last:
                 self._last = step
                 return (step,)
@@ -106,7 +106,7 @@ class UpdateSource:
     def close(self) -> None:
         """Release nothing: this source holds no resources."""
 
-    def look(self, view: Reader, now: float) -> UpdateStep:
+    def current_step(self, view: Reader, now: float) -> UpdateStep:
         """Return the current step. Raises ``NotFound`` once the service was removed."""
         outcome = self._watcher.check(view)
         service = view.service(self._id)

@@ -28,8 +28,8 @@ EVENTS_MAX = 100
 TASKS_MAX = 50  # tasks of a service that are listed; those with a problem come first
 
 
-async def about_task(
-    cluster: DashboardSource, id: str, past: Iterable[Event], *, stale: bool = False
+async def task_details(
+    cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a task: why it is on its node, the earlier ones in its slot, and its events.
 
@@ -54,12 +54,12 @@ async def about_task(
         "now": _task_status(task, nodes, absent),
         "why": None if why is None else explanation_dict(why),
         "earlier": [{"id": one.id, **_task_status(one, nodes, absent)} for one in earlier],
-        "events": _events(past, task.id, nodes),
+        "events": _events(history, task.id, nodes),
     }
 
 
-async def about_service(
-    cluster: DashboardSource, id: str, past: Iterable[Event], *, stale: bool = False
+async def service_details(
+    cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
     nodes, absent = await _nodes(cluster, stale)
@@ -84,7 +84,7 @@ async def about_service(
             for one in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
-        "events": _events(past, service.id, nodes),
+        "events": _events(history, service.id, nodes),
     }
 
 
@@ -148,11 +148,11 @@ def _task_status(task: Task, nodes: Mapping[str, str], absent: Container[str]) -
     return {"state": state, "text": text, "last_known": last_known, "at": at, "error": error}
 
 
-def _events(past: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
+def _events(history: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
     """Return the events of an object, and of the tasks of a service, newest first."""
     found = [
         {"at": one.time, "text": text}
-        for one in past
+        for one in history
         if id in (one.id, getattr(one.new or one.old, "service_id", ""))
         and (text := describe_change(one.old, one.new, one.because, nodes))
     ]
@@ -179,14 +179,16 @@ def explanation_dict(found: Explanation) -> dict[str, Any]:
 
 def _describe_ranking(one: Candidate) -> str:
     """Describe the criteria by which a node is ranked, the most important first."""
-    parts = [f"{_tasks(number)} where the label is {value!r}" for value, number in one.branches]
+    parts = [
+        f"{_task_count_text(number)} where the label is {value!r}" for value, number in one.branches
+    ]
     if one.failures:
         parts.append(f"{one.failures} recent failures")
-    parts.append(f"{_tasks(one.service_tasks, 'other ')} of this service")
+    parts.append(f"{_task_count_text(one.service_tasks, 'other ')} of this service")
     return ", ".join([*parts, f"{one.tasks or 'none'} in all"])
 
 
-def _tasks(number: int, other: str = "") -> str:
+def _task_count_text(number: int, other: str = "") -> str:
     return f"{number or 'no'} {other}task{'s' if number > 1 else ''}"
 
 

@@ -74,7 +74,7 @@ FindCluster = Callable[
     [], DashboardSource
 ]  # returns the cluster to show, or raises why there is none
 
-PAUSE_S = 0.1  # the interval between two messages: changes of this time are sent together
+FLUSH_INTERVAL_S = 0.1  # the interval between two messages: changes of this time are sent together
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
 EXPLAIN_S = 5.0  # how often the reason for a pending task is computed again
 SLEEP_FACTOR = 20
@@ -87,11 +87,12 @@ KEEPALIVE_S = 15.0
 
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
-WAITING_MAX = 100
+QUEUED_MAX = 100
 """The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
 viewer is disconnected, and its browser reconnects."""
-PAST_MAX = 2_000  # events kept for the details of a task or service
-PAST_BYTES_MAX = 16 * 1024 * 1024  # the most bytes of replaced and removed objects in these events
+HISTORY_MAX = 2_000  # events kept for the details of a task or service
+# The most bytes of replaced and removed objects in these events.
+HISTORY_BYTES_MAX = 16 * 1024 * 1024
 
 
 def message(kind: str, content: Any) -> bytes:
@@ -105,7 +106,7 @@ class Feed:
     stream."""
 
     def __init__(self, find: FindCluster) -> None:
-        self._find = find
+        self._find_cluster = find
         self._clock = SystemClock()
         self._viewers: set[trio.MemorySendChannel[bytes]] = set()
         self._viewer_arrived = trio.Event()
@@ -113,9 +114,9 @@ class Feed:
         self._status: dict[str, Any] = {}
         self._problem = ""
         self._is_loaded = False
-        self.past: deque[Event] = deque()  # the latest events, oldest first
-        self._past_sizes: deque[int] = deque()
-        self._past_bytes = 0
+        self.history: deque[Event] = deque()  # the latest events, oldest first
+        self._history_sizes: deque[int] = deque()
+        self._history_bytes = 0
 
     @property
     def is_stale(self) -> bool:
@@ -129,7 +130,7 @@ class Feed:
         many viewers are connected."""
         if len(self._viewers) >= VIEWERS_MAX:
             raise Unavailable(f"{VIEWERS_MAX} dashboards are open", hint="close one of them")
-        sending, receiving = trio.open_memory_channel[bytes](WAITING_MAX)
+        sending, receiving = trio.open_memory_channel[bytes](QUEUED_MAX)
         if self._is_loaded:
             self._flush()  # only existing viewers need the changes; the new one gets all rows
             sending.send_nowait(self._snapshot_message())
@@ -181,7 +182,7 @@ class Feed:
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._cancel_without_viewers, nursery.cancel_scope)
-                    await self._follow(self._find())
+                    await self._follow(self._find_cluster())
                     nursery.cancel_scope.cancel()
             except* Compacted:
                 pass  # the feed was too slow, or a snapshot replaced the store: list again
@@ -208,14 +209,14 @@ class Feed:
             return
         async with cluster.events(await _oldest_version(cluster), kinds=KINDS) as events:
             await self._load(cluster, stale=False)
-            self._trim_past(0)
+            self._trim_history(0)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._flush_loop)
                 nursery.start_soon(self._summarize_loop)
                 nursery.start_soon(self._explain_loop, cluster)
                 nursery.start_soon(self._poll_loop, cluster)
                 async for event in events:
-                    self._take(event, is_new=event.version > status.version)
+                    self._handle_event(event, is_new=event.version > status.version)
                 nursery.cancel_scope.cancel()
 
     async def _load(self, cluster: DashboardSource, *, stale: bool) -> None:
@@ -231,17 +232,17 @@ class Feed:
         self._is_loaded, self._problem = True, ""
         self._send(self._snapshot_message())
 
-    def _trim_past(self, count_max: int) -> None:
-        while len(self.past) > count_max or self._past_bytes > PAST_BYTES_MAX:
-            self.past.popleft()
-            self._past_bytes -= self._past_sizes.popleft()
+    def _trim_history(self, count_max: int) -> None:
+        while len(self.history) > count_max or self._history_bytes > HISTORY_BYTES_MAX:
+            self.history.popleft()
+            self._history_bytes -= self._history_sizes.popleft()
 
-    def _take(self, event: Event, *, is_new: bool) -> None:
+    def _handle_event(self, event: Event, *, is_new: bool) -> None:
         size = retained_size([Change(event.kind, event.old, event.new, event.because)])
-        self.past.append(event)
-        self._past_sizes.append(size)
-        self._past_bytes += size
-        self._trim_past(PAST_MAX)
+        self.history.append(event)
+        self._history_sizes.append(size)
+        self._history_bytes += size
+        self._trim_history(HISTORY_MAX)
         if not is_new:
             return  # the initial list already includes this change
         if isinstance(event.new, Node | Service | Task):
@@ -251,7 +252,7 @@ class Feed:
 
     async def _flush_loop(self) -> None:
         while True:
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(FLUSH_INTERVAL_S)
             self._flush()
 
     async def _summarize_loop(self) -> None:
@@ -259,7 +260,7 @@ class Feed:
             began = time.thread_time()
             # Without a leader, failures are not recorded, so old ones must not expire.
             self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
-            await trio.sleep(max(PAUSE_S, SLEEP_FACTOR * (time.thread_time() - began)))
+            await trio.sleep(max(FLUSH_INTERVAL_S, SLEEP_FACTOR * (time.thread_time() - began)))
 
     async def _explain_loop(self, cluster: DashboardSource) -> None:
         """Keep the reasons of pending tasks up to date, starting with the one that was refreshed
@@ -270,7 +271,7 @@ class Feed:
             due = {id: due.get(id, 0.0) for id in pending}
             id = min(due, key=due.__getitem__, default="")
             if not id or due[id] > began or self.is_stale:
-                await trio.sleep(PAUSE_S)
+                await trio.sleep(FLUSH_INTERVAL_S)
                 continue
             due[id] = began + EXPLAIN_S
             with suppress(SwarmError):  # the task was removed, or there is no leader

@@ -38,7 +38,7 @@ from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.web.certificate import server_context
-from pyswarm.web.details import about_service, about_task, what_if
+from pyswarm.web.details import service_details, task_details, what_if
 from pyswarm.web.feed import Feed, FindCluster, message
 from pyswarm.web.lists import table
 
@@ -49,19 +49,19 @@ LOG_LINES = 200  # lines of a log that are shown at first
 LOG_LINES_MIN = 10  # of each task in a service's combined log
 TOKEN_BYTES = 24
 
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
 HEADERS = (
-    ("Content-Security-Policy", POLICY),
+    ("Content-Security-Policy", CONTENT_SECURITY_POLICY),
     ("X-Content-Type-Options", "nosniff"),
     ("Referrer-Policy", "no-referrer"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cache-Control", "no-store"),
 )
-TYPES = {
+CONTENT_TYPES = {
     ".html": "text/html",
     ".css": "text/css",
     ".js": "text/javascript",
@@ -73,7 +73,7 @@ class WebServer:
     """Answers the HTTP requests of one dashboard."""
 
     def __init__(self, find: FindCluster, token: str = "", host: str = "") -> None:
-        self._find = find
+        self._find_cluster = find
         self._token = token
         self._host = host
         self._query_limiter = trio.CapacityLimiter(QUERIES_MAX)
@@ -92,7 +92,7 @@ class WebServer:
         if path is None:
             return failure(404, "not found: the dashboard's address contains a token")
         try:
-            return await self._answer(path, parse_qs(url.query))
+            return await self._route(path, parse_qs(url.query))
         except SwarmError as error:
             return answer_to(error)
 
@@ -114,7 +114,7 @@ class WebServer:
             return name in ("localhost", self._host)
         return True
 
-    async def _answer(self, path: str, query: Mapping[str, Sequence[str]]) -> Response | Streaming:
+    async def _route(self, path: str, query: Mapping[str, Sequence[str]]) -> Response | Streaming:
         head, _, id = path.partition("/")
         match head:
             case "feed":
@@ -125,15 +125,17 @@ class WebServer:
                 return _event_stream(self._log(unquote(id), of_service=head != "log"))
             case "task" | "service" | "list" | "whatif":
                 async with self._query_limiter:
-                    return await self._ask(head, unquote(id), query)
-        return _file(path or "index.html")
+                    return await self._answer_query(head, unquote(id), query)
+        return _static_file(path or "index.html")
 
-    async def _ask(self, what: str, id: str, query: Mapping[str, Sequence[str]]) -> Response:
-        cluster, stale = self._find(), self.feed.is_stale
+    async def _answer_query(
+        self, what: str, id: str, query: Mapping[str, Sequence[str]]
+    ) -> Response:
+        cluster, stale = self._find_cluster(), self.feed.is_stale
         if what == "task":
-            found = await about_task(cluster, id, self.feed.past, stale=stale)
+            found = await task_details(cluster, id, self.feed.history, stale=stale)
         elif what == "service":
-            found = await about_service(cluster, id, self.feed.past, stale=stale)
+            found = await service_details(cluster, id, self.feed.history, stale=stale)
         elif what == "list":
             found = await table(cluster, id, " ".join(query.get("search", ())), stale=stale)
         else:
@@ -146,7 +148,7 @@ class WebServer:
         except ModuleNotFoundError:
             text = "metrics need another package: pip install prometheus-client"
             raise Unimplemented(text) from None
-        cluster, contents = self._find(), None
+        cluster, contents = self._find_cluster(), None
         status = await cluster.status()
         if status.managers:
             contents = Contents(
@@ -161,7 +163,7 @@ class WebServer:
         """Yield the log of a task or service as server-sent events. The last event gives the reason
         if lines are missing."""
         try:
-            cluster, tail = self._find(), LOG_LINES
+            cluster, tail = self._find_cluster(), LOG_LINES
             handle = await (cluster.services if of_service else cluster.tasks).get(id)
             if of_service:
                 tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
@@ -185,13 +187,13 @@ def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
 
 
 @cache
-def _file(path: str) -> Response:
+def _static_file(path: str) -> Response:
     """Return a static file of the dashboard. All of them are in one directory."""
     suffix = path[path.rfind(".") :]
     place = files("pyswarm.web") / "page" / path
-    if "/" in path or suffix not in TYPES or not place.is_file():
+    if "/" in path or suffix not in CONTENT_TYPES or not place.is_file():
         return failure(404, f"there is no page {path!r}")
-    return Response(200, place.read_bytes(), f"{TYPES[suffix]}; charset=utf-8")
+    return Response(200, place.read_bytes(), f"{CONTENT_TYPES[suffix]}; charset=utf-8")
 
 
 # -- serving

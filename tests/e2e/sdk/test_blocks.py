@@ -345,7 +345,7 @@ async def test_a_failure_of_the_node_cancels_the_body_and_is_raised(app):
         raise OSError("the node is broken")
 
     with pytest.MonkeyPatch.context() as patch, pytest.raises(OSError, match="node is broken"):
-        patch.setattr(startup, "keep_described", fail)
+        patch.setattr(startup, "refresh_description", fail)
         async with entered(app.new_cluster(directory="other")) as cluster:
             app.seen.append("entered")
             await (done(cluster.wait_stopped()) if app.is_blocking else app.work())

@@ -166,7 +166,7 @@ async def test_a_call_waits_for_the_election_after_its_replica_crashed_as_the_le
 
 
 async def test_a_write_whose_answer_is_lost_is_applied_once(tmp_path, monkeypatch):
-    monkeypatch.setattr(failover, "SILENT_S", 1.5)
+    monkeypatch.setattr(failover, "SEARCH_AFTER_S", 1.5)
     is_passing = True
     async with running(tmp_path, 1) as swarm:
 
@@ -209,12 +209,12 @@ async def test_a_client_outlasts_an_outage_and_a_rotation_of_the_secret(tmp_path
     new = pyswarm.new_secret()
     async with running(tmp_path, 1) as swarm, connect(*swarm.addrs, secret=[SECRET, new]) as client:
         await swarm.stop(0)
-        await until(lambda: client._backend.connection._out is None)
+        await until(lambda: client._backend.connection._outgoing is None)
         with pytest.raises(pyswarm.Unavailable, match="Connection refused") as caught:
             await client.objects(Counter).create("runs", Counter(1))
         assert caught.value.outcome == "not_applied"
         await swarm.start(0, secret=new)
-        await until(lambda: client._backend.connection._out is not None)
+        await until(lambda: client._backend.connection._outgoing is not None)
         await client.objects(Counter).create("runs", Counter(2))
         with pytest.raises(WrongSecret) as refused:
             await connect(*swarm.addrs).start()
@@ -282,7 +282,7 @@ async def test_peers_without_the_secret_get_nothing_and_keep_no_client_out(tmp_p
 
 
 async def test_the_error_says_why_each_address_failed(monkeypatch):
-    monkeypatch.setattr(failover, "FIRST_S", 0.0)
+    monkeypatch.setattr(failover, "FIRST_CONNECTION_S", 0.0)
     closed = f"127.0.0.1:{free_ports(1)[0]}"
     options = {"network": pyswarm.TlsNetwork(), "listen_addr": "127.0.0.1:0"}
     async with Cluster.init(**options, executor=executor()) as plain:

@@ -24,7 +24,7 @@ from pyswarm.control.frames import (
     ANSWER_BYTES_MAX,
     HEAD,
     MAGIC,
-    QUESTION_BYTES_MAX,
+    REQUEST_BYTES_MAX,
     VERSION,
     Frames,
     Op,
@@ -370,7 +370,7 @@ async def test_misbehaving_peer_loses_only_its_own_connection(tmp_path: Path) ->
         for bad in (
             b"GET / HTTP/1.1\r\n\r\n",
             frame(MAGIC, 99),
-            HANDSHAKE + HEAD.pack(QUESTION_BYTES_MAX + 1),
+            HANDSHAKE + HEAD.pack(REQUEST_BYTES_MAX + 1),
             HANDSHAKE + HEAD.pack(3) + b"\xc1\xc1\xc1",
             HANDSHAKE + HEAD.pack(100) + b"x",
             HANDSHAKE + frame(77, 1),
@@ -394,7 +394,7 @@ async def test_stream_starts_before_later_requests_are_handled(
 
     watch = (Op.OPEN, 1, "cluster", "events", None, ["l", []], ["d", []])
     async with a_swarm(tmp_path):
-        monkeypatch.setattr(server._Client, "_call", call)
+        monkeypatch.setattr(server._ClientSession, "_call", call)
         for _ in range(12):
             stream = await trio.open_unix_socket(str(tmp_path / "control.sock"))
             await stream.send_all(
@@ -421,9 +421,9 @@ async def test_invalid_calls_are_rejected(tmp_path: Path) -> None:
             (5, None),
         ):
             with pytest.raises(InvalidArgument):
-                await line.answer(line.ask(Op.CALL, target, verb, None, ["l", []], ["d", []]))
+                await line.answer(line.send_call(Op.CALL, target, verb, None, ["l", []], ["d", []]))
         with pytest.raises(Internal):  # a question without its parts
-            await line.answer(line.ask(Op.CALL, "cluster"))
+            await line.answer(line.send_call(Op.CALL, "cluster"))
 
 
 async def test_concurrent_calls_are_limited(

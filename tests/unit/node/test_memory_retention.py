@@ -163,7 +163,7 @@ def test_history_and_log_keep_a_bounded_number_of_bytes(monkeypatch):
 
 def test_the_engine_api_and_the_dashboard_keep_a_bounded_number_of_bytes(monkeypatch):
     monkeypatch.setattr(rendering, "CACHED_BYTES_MAX", 500_000)
-    monkeypatch.setattr(feed, "PAST_BYTES_MAX", 500_000)
+    monkeypatch.setattr(feed, "HISTORY_BYTES_MAX", 500_000)
     rendered, dashboard = rendering.RenderCache(), feed.Feed(lambda: None)
     for number in range(40):
         payload = replace(PAYLOAD, ciphertext=bytes([number]) * 100_000)
@@ -172,6 +172,6 @@ def test_the_engine_api_and_the_dashboard_keep_a_bounded_number_of_bytes(monkeyp
         removal = Event(
             number, 0.0, "secret", "remove", secret.id, "gone", Reason("x"), secret, None
         )
-        dashboard._take(removal, is_new=False)
+        dashboard._handle_event(removal, is_new=False)
     for cache in (rendered, dashboard):
         assert 0 < sum(len(obj) for obj, _ in reachable(cache) if isinstance(obj, bytes)) < 600_000

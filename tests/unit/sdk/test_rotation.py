@@ -13,7 +13,7 @@ from pyswarm.model import (
     TaskSpec,
     validate_service_spec,
 )
-from pyswarm.sdk.rotation import with_new
+from pyswarm.sdk.rotation import with_new_version
 
 
 def test_credential_spec_follows_its_rotated_config() -> None:
@@ -23,7 +23,7 @@ def test_credential_spec_follows_its_rotated_config() -> None:
         privileges=Privileges(credential_spec=CredentialSpec(config="1")),
     )
     old = ServiceSpec("web", TaskSpec(container))
-    new = with_new(old, ["1"], Config("3", ConfigSpec("account_v2")))
+    new = with_new_version(old, ["1"], Config("3", ConfigSpec("account_v2")))
     validate_service_spec(new)
     rotated = ConfigReference("3", "account_v2", runtime=True)
     assert new.task.container.configs == (rotated, ConfigReference("2", "nginx"))

@@ -228,7 +228,7 @@ class Engine:
         if operation.auth and spec.task.container is not None:
             spec = with_container(spec, registry_auth=operation.auth)
         return await pin_image(
-            member, spec, current=operation.current, anew=operation.image_changed
+            member, spec, current=operation.current, force_resolve=operation.image_changed
         )
 
     async def _change_swarm(self, operation: operations.ChangeSwarm) -> Any:

@@ -109,7 +109,7 @@ class RemoteBackend(ForwardingBackend):
         if self.scope is not None:
             question = (*question, wire.encode(self.scope))
         value, state, _ = await self.connection.answer(
-            self.connection.ask(Op.CALL, *question, is_write=operation.kind == "writes")
+            self.connection.send_call(Op.CALL, *question, is_write=operation.kind == "writes")
         )
         if state is not None:
             _refresh(target, wire.decode(state))
@@ -171,17 +171,17 @@ class _RemoteSource:
     def __init__(self, backend: RemoteBackend, question: Sequence[Any]) -> None:
         self._backend = backend
         self._connection = backend.connection
-        self._question = question
+        self._call_fields = question
         self._number = 0
-        self._is_asked = False
-        self._is_over = False
+        self._is_requested = False
+        self._has_ended = False
         if backend.loop.is_current:
             self._request()
         else:
             backend.loop.soon(self._try_request)
 
     def _request(self) -> None:
-        self._number = self._connection.ask(Op.OPEN, *self._question)
+        self._number = self._connection.send_call(Op.OPEN, *self._call_fields)
 
     def _try_request(self) -> None:
         with suppress(Unavailable):  # `open` raises it to the reader
@@ -191,29 +191,29 @@ class _RemoteSource:
         if not self._number:
             self._request()
         try:
-            await self._connection.answer(self._number, takes_back=False)
+            await self._connection.answer(self._number, cancels_call=False)
         except SwarmError:
-            self._connection.tell(Op.CLOSE, self._number)
+            self._connection.send_notice(Op.CLOSE, self._number)
             self._number = 0  # the next read asks again
             raise
 
     async def take(self) -> list[Any] | None:
         """Return the next items. The request stays open for a cancelled reader."""
-        if not self._is_asked:
-            self._connection.ask(Op.TAKE, number=self._number)
-            self._is_asked = True
+        if not self._is_requested:
+            self._connection.send_call(Op.TAKE, number=self._number)
+            self._is_requested = True
         try:
-            (items,) = await self._connection.answer(self._number, takes_back=False)
+            (items,) = await self._connection.answer(self._number, cancels_call=False)
         except SwarmError:
-            self._is_asked = False
+            self._is_requested = False
             raise
-        self._is_asked = False
+        self._is_requested = False
         if items is None:
             return None
         wire = self._backend.wire
         return [wire.decode(item) for item in items]
 
     def close(self) -> None:
-        if self._number and not self._is_over:
-            self._is_over = True
-            self._connection.tell(Op.CLOSE, self._number)
+        if self._number and not self._has_ended:
+            self._has_ended = True
+            self._connection.send_notice(Op.CLOSE, self._number)

@@ -31,7 +31,7 @@ OUTPUT_CHARACTERS_MAX = 2000  # how much of a crashed process's output an error 
 _FORKED_WITHOUT_EXEC = 0x40  # Linux's PF_FORKNOEXEC
 
 
-class Child:
+class ChildProcess:
     """A node's process that this one has started."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Child:
         self._reaper.start()
 
     @classmethod
-    def start(cls, directory: Path, cwd: str) -> Child | None:
+    def start(cls, directory: Path, cwd: str) -> ChildProcess | None:
         """Start a process that inherits the directory's lock. Returns None if another process holds
         that lock. Raises ``OSError``."""
         with fork.no_fork, ExitStack() as inherited:
@@ -106,7 +106,7 @@ class Child:
         """Close the process's input, by which it knows that this process may still connect."""
         self._stdin.socket.close()
 
-    def how_it_ended(self) -> str:
+    def describe_exit(self) -> str:
         """Return the exit status of the process, with the end of its output."""
         code, output = self._process.returncode or 0, ""
         with suppress(OSError):
@@ -134,7 +134,7 @@ def server_pid() -> int:
     """
     multiprocessing = sys.modules.get("multiprocessing")
     is_worker = multiprocessing is not None and multiprocessing.parent_process() is not None
-    if fields := _status("self"):
+    if fields := _proc_stat("self"):
         is_worker |= bool(int(fields[7]) & _FORKED_WITHOUT_EXEC)
     else:
         is_worker |= "gunicorn.arbiter" in sys.modules
@@ -144,13 +144,13 @@ def server_pid() -> int:
 def ends_container(pid: int) -> bool:
     """Return whether the end of this process is likely to kill all others, as that of a container's
     main program does."""
-    own, first = _status(pid), _status(1)
+    own, first = _proc_stat(pid), _proc_stat(1)
     if not own or not first or first[0] in ("systemd", "init"):
         return False
     return pid == 1 or int(own[2]) == 1
 
 
-def _status(pid: int | str) -> list[str]:
+def _proc_stat(pid: int | str) -> list[str]:
     """Return the fields of ``/proc/PID/stat`` from the program's name on; none without it."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")

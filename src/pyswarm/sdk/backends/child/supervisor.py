@@ -40,12 +40,12 @@ from pyswarm.ioutil.temporary import TemporaryDirectory
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.child.description import Launch, pack
-from pyswarm.sdk.backends.child.launch import Child, ends_container, server_pid
-from pyswarm.sdk.backends.child.methods import SOCKET, News, ProcessMethods, Report
+from pyswarm.sdk.backends.child.launch import ChildProcess, ends_container, server_pid
+from pyswarm.sdk.backends.child.methods import SOCKET, ProcessMethods, Report, Updates
 from pyswarm.sdk.backends.protocols import Operation, Target
 from pyswarm.sdk.backends.remote import RemoteBackend, forget_leadership
 
-SUCCESSOR_S = 3.0
+SUCCESSOR_WAIT_S = 3.0
 """How long the last worker in a container waits for a new one before it stops the node. It cannot
 leave that to the node's process, which would be killed together with the server."""
 
@@ -71,7 +71,7 @@ class ChildBackend(RemoteBackend):
         return result
 
 
-class NodeProcess:
+class ProcessSupervisor:
     """The process for one call of a constructor of ``Cluster``.
 
     Raises ``InvalidArgument`` for an argument that cannot be passed to another process.
@@ -102,7 +102,7 @@ class NodeProcess:
         self._id = secrets.token_hex(16)
         self._server_pid = 0
         self._unlock_key: str | None = None
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
         self._process_connection: Connection | None = None
         self._is_leaving = False
 
@@ -206,11 +206,11 @@ class NodeProcess:
         """Start a process unless one is running, and monitor it until it ends. Return whether a
         process that this client started has died. Raises the error with which the node ended."""
         try:
-            child = self._child = Child.start(self._directory, self._cwd)
+            child = self._child = ChildProcess.start(self._directory, self._cwd)
         except OSError as problem:
             raise _cannot_start(problem) from None
         if child is None:
-            was_connected, error = await self._attend(path)
+            was_connected, error = await self._attach(path)
             # Otherwise this client tries with its own options.
             if error is not None and self._is_in_service:
                 raise error
@@ -220,7 +220,7 @@ class NodeProcess:
         try:
             await child.send(self._module_path, self._launch())
             while True:  # the process listens only once its imports have finished
-                _, error = await self._attend(path)
+                _, error = await self._attach(path)
                 if error is not None or self._is_leaving or child.has_exited:
                     break
                 await trio.sleep(meeting.RETRY_S)
@@ -233,8 +233,8 @@ class NodeProcess:
         if self._is_leaving:
             return False
         if not self._is_in_service:
-            raise Unavailable(f"the node's process {child.how_it_ended()}")
-        fields = {"pid": child.pid, "reason": child.how_it_ended()}
+            raise Unavailable(f"the node's process {child.describe_exit()}")
+        fields = {"pid": child.pid, "reason": child.describe_exit()}
         log_event(self._name, "process.ended", "warning", fields)
         return True
 
@@ -249,7 +249,7 @@ class NodeProcess:
             unlock_key=self._unlock_key,
         )
 
-    async def _attend(self, path: str) -> tuple[bool, SwarmError | None]:
+    async def _attach(self, path: str) -> tuple[bool, SwarmError | None]:
         """Stay connected to the process until it ends. Return whether it answered, and its
         error."""
         connection = self._process_connection = Connection()
@@ -262,29 +262,31 @@ class NodeProcess:
         async with beside(run), trio.open_nursery() as nursery:
             nursery.start_soon(self._receive_updates, methods, connection)
             with suppress(Unavailable):
-                failure = await methods._attend(self._id, self._server_pid)
+                failure = await methods._attach(self._id, self._server_pid)
         connection.close()
         return connection.established.is_set(), None if failure is None else decode_error(failure)
 
     async def _receive_updates(self, methods: ProcessMethods, connection: Connection) -> None:
         known = 0
         with suppress(Unavailable):
-            while (news := await methods._news(known, logger.getEffectiveLevel())) is not None:
-                if news[0] != known and connection.about is not None:
+            while (
+                updates := await methods._updates(known, logger.getEffectiveLevel())
+            ) is not None:
+                if updates[0] != known and connection.about is not None:
                     self._connection.about = connection.about
-                known = news[0]
-                self._take(news)
+                known = updates[0]
+                self._apply_updates(updates)
 
     async def _refresh(self) -> None:
         """Fetch the process's pending updates without waiting for its next interval."""
         if (connection := self._process_connection) is not None:
             with suppress(Unavailable):
                 methods = ProcessMethods(RemoteBackend(connection))
-                if (news := await methods._news(-1, logger.getEffectiveLevel())) is not None:
-                    self._take(news)
+                if (updates := await methods._updates(-1, logger.getEffectiveLevel())) is not None:
+                    self._apply_updates(updates)
 
-    def _take(self, news: News) -> None:
-        number, unlock_key, reports = news
+    def _apply_updates(self, updates: Updates) -> None:
+        number, unlock_key, reports = updates
         if number:  # the node runs
             self._unlock_key = unlock_key
         for report in reports:
@@ -306,7 +308,7 @@ class NodeProcess:
         if connection is not None and connection.established.is_set() and not connection.is_closed:
             wait_s: float | None = 0.0
             if self._server_pid:
-                wait_s = SUCCESSOR_S if ends_container(self._server_pid) else None
+                wait_s = SUCCESSOR_WAIT_S if ends_container(self._server_pid) else None
             with suppress(Unavailable):
                 if not await ProcessMethods(RemoteBackend(connection))._release(self._id, wait_s):
                     return

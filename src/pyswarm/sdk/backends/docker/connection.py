@@ -70,12 +70,12 @@ async def docker_swarm(
     """
     from pyswarm.docker.api.client import EVERYTHING
     from pyswarm.sdk.backends.docker.engine import SwarmEngine
-    from pyswarm.sdk.backends.docker.member import DockerMember, checked_state
+    from pyswarm.sdk.backends.docker.member import DockerMember, check_is_manager
 
     engine = SwarmEngine(address)
     try:
         info = await engine.info()
-        checked_state(info, address)
+        check_is_manager(info, address)
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 member = DockerMember(engine, info, nursery, write=write)

@@ -28,21 +28,21 @@ OLDEST = (1, 24)  # the first API version with swarm services (Docker 1.12)
 API_VERSION = "DOCKER_API_VERSION"
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024  # a list of a few hundred thousand tasks
-READ_S = 4.0
+READ_TIMEOUT_S = 4.0
 """The timeout for the start of a response; listing ten thousand tasks takes one second. A request
 that waits for a dead leader is never answered, but a new request is."""
 
-WRITE_S = 10.0  # the same for a change, which cannot simply be sent again
-BODY_S = 60.0  # the timeout for the rest of a response that has begun
-SLOW_MAX = 3
+WRITE_TIMEOUT_S = 10.0  # the same for a change, which cannot simply be sent again
+BODY_TIMEOUT_S = 60.0  # the timeout for the rest of a response that has begun
+SLOW_CONNECTIONS_MAX = 3
 """How many slow connections (by ssh) may be open at once: an OpenSSH server starts refusing them at
 ten."""
 
-PING_S = 3.0  # how long an engine may take to answer a ping
+PING_TIMEOUT_S = 3.0  # how long an engine may take to answer a ping
 LEADERLESS = "the engine at {} answers, but its swarm does not: it may have no leader"
 
 
-def asked_version(env: Mapping[str, str]) -> tuple[int, ...] | None:
+def requested_version(env: Mapping[str, str]) -> tuple[int, ...] | None:
     """Return the API version that the user has set, as for the docker CLI; ``None`` if there is
     none."""
     setting = trimmed(env.get(API_VERSION, ""))
@@ -59,9 +59,11 @@ class SwarmEngine:
 
     def __init__(self, address: EngineAddress) -> None:
         # Whole specs are written back, so the version must be one that has all their fields.
-        newest = asked_version(os.environ)
+        newest = requested_version(os.environ)
         self.client: EngineClient = EngineClient(address, oldest=OLDEST, newest=newest, keeps=True)
-        self._places = trio.CapacityLimiter(SLOW_MAX if address.is_slow else math.inf)
+        self._connection_limiter = trio.CapacityLimiter(
+            SLOW_CONNECTIONS_MAX if address.is_slow else math.inf
+        )
 
     @property
     def address(self) -> EngineAddress:
@@ -74,53 +76,53 @@ class SwarmEngine:
         found: Mapping[str, Any] = info.get("Swarm") or {}
         return found
 
-    async def look(self, looks: Sequence[SwarmPart]) -> dict[SwarmPart, list[Any]]:
-        """Return the answers to ``looks``. Tasks are read first, so that the objects they refer to
+    async def fetch_parts(self, parts: Sequence[SwarmPart]) -> dict[SwarmPart, list[Any]]:
+        """Fetch these parts of the swarm. Tasks are read first, so that the objects they refer to
         are known."""
         answers: dict[SwarmPart, list[Any]] = {}
         problems: list[SwarmError] = []
 
-        async def answer(look: SwarmPart) -> None:
+        async def answer(part: SwarmPart) -> None:
             try:
-                answers[look] = await self._answer(look)
+                answers[part] = await self._fetch_part(part)
             except SwarmError as problem:
                 problems.append(problem)
                 nursery.cancel_scope.cancel()
 
         for group in (
-            [look for look in looks if look.kind == "task"],
-            [look for look in looks if look.kind != "task"],
+            [part for part in parts if part.kind == "task"],
+            [part for part in parts if part.kind != "task"],
         ):
             async with trio.open_nursery() as nursery:
-                for look in group:
-                    nursery.start_soon(answer, look)
+                for part in group:
+                    nursery.start_soon(answer, part)
             if problems:
                 raise problems[0]
         return answers
 
-    async def _answer(self, look: SwarmPart) -> list[Any]:
-        if not has_kind(self.client.api, look.kind):
+    async def _fetch_part(self, part: SwarmPart) -> list[Any]:
+        if not has_kind(self.client.api, part.kind):
             return []
-        if look.by == "id" and look.kind != "network":
+        if part.by == "id" and part.kind != "network":
             try:
-                return [await self.ask("GET", f"/{look.kind}s/{look.key}")]
+                return [await self.ask("GET", f"/{part.kind}s/{part.key}")]
             except NotFound:
                 return []
-        if look.kind == "swarm":
+        if part.kind == "swarm":
             return [await self.ask("GET", "/swarm")]
-        if look.by in ("service", "node"):
+        if part.by in ("service", "node"):
             try:
-                filters = {look.by: [look.key]}
+                filters = {part.by: [part.key]}
                 return await self.ask("GET", "/tasks", {"filters": filters}) or []
             except NotFound:  # it was removed, and some of its tasks may still be there
-                field = "ServiceID" if look.by == "service" else "NodeID"
+                field = "ServiceID" if part.by == "service" else "NodeID"
                 return [
-                    one for one in await self.ask("GET", "/tasks") if one.get(field) == look.key
+                    one for one in await self.ask("GET", "/tasks") if one.get(field) == part.key
                 ]
-        found = await self.ask("GET", f"/{look.kind}s")
-        if look.kind == "network":
+        found = await self.ask("GET", f"/{part.kind}s")
+        if part.kind == "network":
             wanted = [one for one in found or () if one.get("Scope") == "swarm"]
-            return [one for one in wanted if look.by != "id" or one["Id"] == look.key]
+            return [one for one in wanted if part.by != "id" or one["Id"] == part.key]
         return found or []
 
     async def send(self, call: Call) -> Any:
@@ -139,14 +141,16 @@ class SwarmEngine:
     ) -> Any:
         """Send a request and return its answer as a value. Raises the errors that a pyswarm swarm
         would."""
-        async with self._places:
+        async with self._connection_limiter:
             await self.client.connect()
-            with trio.move_on_after(READ_S if method == "GET" else WRITE_S) as scope:
+            with trio.move_on_after(
+                READ_TIMEOUT_S if method == "GET" else WRITE_TIMEOUT_S
+            ) as scope:
                 try:
                     async with self.client.open(
                         method, path, query, body, headers=headers
                     ) as reply:
-                        scope.deadline = trio.current_time() + BODY_S
+                        scope.deadline = trio.current_time() + BODY_TIMEOUT_S
                         text = await reply.read(ANSWER_BYTES_MAX)
                 except EngineRefusal as problem:
                     raise error_from_response(problem.status, problem.message) from None
@@ -161,7 +165,7 @@ class SwarmEngine:
             await self.client.connect()
         except SwarmError as problem:
             return problem
-        with trio.move_on_after(PING_S):
+        with trio.move_on_after(PING_TIMEOUT_S):
             try:
                 async with self.client.open("GET", "/_ping"):
                     pass

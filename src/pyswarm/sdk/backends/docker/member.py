@@ -61,7 +61,7 @@ from pyswarm.sdk.backends.docker.engine import SwarmEngine
 from pyswarm.sdk.backends.docker.watch import ChangeWatcher
 from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
 from pyswarm.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
-from pyswarm.sdk.handles import CHANGE_TRIES
+from pyswarm.sdk.handles import CHANGE_ATTEMPTS
 from pyswarm.sdk.status import ManagerState, Status
 from pyswarm.sdk.swarm import plan
 from pyswarm.store import Store
@@ -74,7 +74,7 @@ is polled less often, so that it spends at most a fifth of its time on this."""
 
 POLL_SHARE = 5
 
-PATIENCE_S = 30.0
+OUTAGE_TOLERANCE_S = 30.0
 """How long a waiting caller tolerates a swarm without a leader, or an engine that restarts."""
 
 LEADERLESS_RETRY_S = 10.0
@@ -218,11 +218,11 @@ class DockerMember(StoreBackend):
     async def wait_changed(self) -> None:
         await self.watcher.wait_changed()
 
-    async def fetch(self, looks: Iterable[SwarmPart]) -> None:
+    async def fetch(self, parts: Iterable[SwarmPart]) -> None:
         """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
         asked = self.mirror.ask()
         try:
-            answers = await self.engine.look(tuple(looks))
+            answers = await self.engine.fetch_parts(tuple(parts))
         except BaseException:
             self.mirror.give_up(asked)
             raise
@@ -238,19 +238,19 @@ class DockerMember(StoreBackend):
         return question(self.store) if stale else await self._read(question, LEADERLESS_RETRY_S)
 
     async def read_first(self, question: Callable[[Store], T]) -> T:
-        return await self._read(question, PATIENCE_S)
+        return await self._read(question, OUTAGE_TOLERANCE_S)
 
     async def _read(self, question: Callable[[Store], T], timeout_s: float) -> T:
         until = self.clock.monotonic() + timeout_s
         while True:
             try:
-                return await self._answer(question)
+                return await self._evaluate(question)
             except Unavailable as problem:
                 if self.clock.monotonic() > until or LEADERLESS not in problem.details:
                     raise
             await trio.sleep(RETRY_S)
 
-    async def _answer(self, question: Callable[[Store], T]) -> T:
+    async def _evaluate(self, question: Callable[[Store], T]) -> T:
         """Evaluate ``question`` on current data: every part of the swarm that it reads is fetched
         after this call begins."""
         known: dict[SwarmPart, None] = {}
@@ -270,7 +270,7 @@ class DockerMember(StoreBackend):
                 return found
             await self.fetch(missing)
             known.update(dict.fromkeys(missing))
-        await self.fetch(look for look in EVERYTHING if look not in known)
+        await self.fetch(part for part in EVERYTHING if part not in known)
         return question(self.store)
 
     async def wait_until(
@@ -286,10 +286,10 @@ class DockerMember(StoreBackend):
                 began = self.clock.monotonic()
                 with self.watcher.listening() as changed:
                     try:
-                        found = await self._answer(look)
+                        found = await self._evaluate(look)
                         answered_at = self.clock.monotonic()
                     except Unavailable:
-                        if self.clock.monotonic() - answered_at > PATIENCE_S:
+                        if self.clock.monotonic() - answered_at > OUTAGE_TOLERANCE_S:
                             raise
                         found = None
                     if found is not None and not _is_premature(found):
@@ -306,7 +306,7 @@ class DockerMember(StoreBackend):
         self._check_may_write()
         if isinstance(body, Together):
             return await self._apply_batch(body)
-        return await with_timeout(lambda: self._change(body), timeout)
+        return await with_timeout(lambda: self._apply_change(body), timeout)
 
     def _check_may_write(self) -> None:
         if not self.may_write:
@@ -317,17 +317,17 @@ class DockerMember(StoreBackend):
         what its managers would refuse, so that no stack is half deployed. The record for a rollback
         is kept in the mirror."""
         for step in body.steps:
-            self._call(self._as_single_request(step))
+            self._api_call(self._as_single_request(step))
         await plan(self, body)
         try:
-            return [await self._step(step) for step in body.steps]
+            return [await self._apply_step(step) for step in body.steps]
         finally:  # also after a partial write, since a rollback skips steps that were not applied
             if body.stack:
                 tx = self.store.begin(self.store.version + 1, self.now())
                 remember(tx, body.stack, body.back, Rng(int.from_bytes(system_entropy(8), "big")))
                 self.store.install(tx)
 
-    async def _step(self, step: Step) -> Any:
+    async def _apply_step(self, step: Step) -> Any:
         try:
             return await self.request(self._as_single_request(step))
         except SwarmError as error:
@@ -341,7 +341,7 @@ class DockerMember(StoreBackend):
             step = attrs.evolve(step, after=())
         return with_ids(self.store, step)
 
-    def _call(self, body: Any) -> Call:
+    def _api_call(self, body: Any) -> Call:
         """Return the Engine API call for a request. Raises ``Unimplemented`` for features that
         Docker's managers lack."""
         spec = getattr(body, "spec", None)
@@ -354,18 +354,18 @@ class DockerMember(StoreBackend):
         call = call_for(body, self.mirror)
         return adapt_to_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
 
-    async def _change(self, body: Any) -> Any:
-        call = self._call(body)
+    async def _apply_change(self, body: Any) -> Any:
+        call = self._api_call(body)
         document = await self._send(call) or {}
         note_write()
         id = call.id or document.get("ID") or document.get("Id", "")
-        look = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
-        await self.fetch((look,))
+        part = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
+        await self.fetch((part,))
         if call.kind == "network" and not call.id:
             with trio.move_on_after(SUBNET_S):
                 while not self.store.get("network", id).ipam:
                     await trio.sleep(RETRY_S / 10)
-                    await self.fetch((look,))
+                    await self.fetch((part,))
         return self.store.get(call.kind, id)
 
     async def _send(self, call: Call) -> Any:
@@ -438,7 +438,7 @@ class DockerMember(StoreBackend):
         """Ask the engine whether the secret has this payload; see
         :mod:`pyswarm.docker.api.client.secret_digests`."""
         self._check_may_write()
-        for tries_left in reversed(range(CHANGE_TRIES)):
+        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             await self.fetch((SwarmPart("secret", "id", secret.id), SwarmPart("swarm")))
             present = self.store.secret(secret.id)
             if present is None:
@@ -478,7 +478,7 @@ def _is_premature(outcome: Any) -> bool:
     )
 
 
-def checked_state(info: Mapping[str, Any], address: object) -> None:
+def check_is_manager(info: Mapping[str, Any], address: object) -> None:
     """Raise ``FailedPrecondition`` if the engine is not a manager of a swarm."""
     state = info.get("LocalNodeState")
     if state == "active" and info.get("ControlAvailable"):

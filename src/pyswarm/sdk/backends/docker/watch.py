@@ -23,7 +23,8 @@ from pyswarm.ioutil.observe import log_event
 POLL_S = 30.0  # the interval between full reads without watchers: an event may be lost
 WATCH_S = 0.5  # the interval between full reads while there are watchers
 WATCH_SHARE = 5  # the interval is at least this many times the duration of a read
-LOST_S = 30.0  # how long the engine may be unreachable before a watching caller gets an error
+# How long the engine may be unreachable before a watching caller gets an error.
+UNREACHABLE_S = 30.0
 RETRY_PAUSE_S = 1.0  # the pause before a retry
 DEBOUNCE_S = 0.05  # events within this time cause one read
 KINDS = ("service", "node", "network", "secret", "config")
@@ -72,7 +73,7 @@ class ChangeWatcher:
         self._refresh_requested.set()
         try:
             while self._mirror.store.version == version:
-                if self._problem is not None and self._silence_s() > LOST_S:
+                if self._problem is not None and self._silence_s() > UNREACHABLE_S:
                     raise self._problem
                 with self.listening() as changed, trio.move_on_after(RETRY_PAUSE_S):
                     await changed.wait()
@@ -91,9 +92,9 @@ class ChangeWatcher:
                 with trio.move_on_after(pause):
                     await self._refresh_requested.wait()
                     await trio.sleep(DEBOUNCE_S)
-                pause = await self._look()
+                pause = await self._refresh()
 
-    async def _look(self) -> float:
+    async def _refresh(self) -> float:
         """Read what may have changed; return the seconds to wait before the next read."""
         clock = self._clock
         began = clock.monotonic()
@@ -126,7 +127,7 @@ class ChangeWatcher:
             try:
                 async with self._client.open("GET", "/events", query) as reply:
                     async for event in reply.values():
-                        self._take(event)
+                        self._handle_event(event)
                 problem: SwarmError = Unavailable("the stream of events ended")
             except SwarmError as error:
                 problem = error
@@ -135,7 +136,7 @@ class ChangeWatcher:
             self._dirty.update(dict.fromkeys(EVERYTHING))  # events may have been missed meanwhile
             self._refresh_requested.set()
 
-    def _take(self, event: Any) -> None:
+    def _handle_event(self, event: Any) -> None:
         kind, id = event.get("Type"), (event.get("Actor") or {}).get("ID", "")
         if kind not in KINDS or event.get("scope") == "local":
             return

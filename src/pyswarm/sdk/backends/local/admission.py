@@ -38,17 +38,18 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
         is_missing = sum(one.should_be_manager for one in store.nodes()) < admission.managers
         if can_be_spare or replaced or is_missing:
             node = await leader.request(promotion)
-    await remove_former_selves(leader, node)
+    await remove_earlier_identities(leader, node)
     return node.should_be_manager
 
 
-async def remove_former_selves(manager: RunningNode, node: Node) -> None:
+async def remove_earlier_identities(manager: RunningNode, node: Node) -> None:
     """Remove the worker nodes that were earlier identities of ``node``, before it lost its disk."""
     for former in [one for one in manager.store.nodes() if _is_earlier_identity(one, node)]:
         await manager.request(RemoveNode(former.id, True))
 
 
 def _is_earlier_identity(other: Node, node: Node) -> bool:
-    """The address alone would not do: a stopped node's address may have been given to another."""
+    """Return whether ``other`` is an earlier identity of ``node``. The address alone is not enough,
+    because a stopped node's address may have been given to another."""
     is_same = (other.addr, other.hostname) == (node.addr, node.hostname)
     return is_same and other.id != node.id and not other.should_be_manager

@@ -50,12 +50,12 @@ async def write_backup(
         raise FailedPrecondition(NOT_A_MANAGER)
     if not stale:
         await node.barrier()
-    image = await take_image(node, directory)
+    image = await capture_state(node, directory)
     now = SystemClock().realtime()
     return await trio.to_thread.run_sync(partial(write_image, image, target, now))
 
 
-async def take_image(node: RunningNode, directory: StateDirectory) -> Image:
+async def capture_state(node: RunningNode, directory: StateDirectory) -> Image:
     """Return a manager's state at this moment, without later commits."""
     machine = node.machine
     manager = machine.manager
@@ -129,7 +129,7 @@ async def restore(
     with staged_directory(state_dir, "the state directory") as part:
         with disk_errors("the state directory"):
             copy_files(source, part)
-        return await begin_anew(part, Resuming(unlock_key, True), advertise_addr)
+        return await make_sole_manager(part, Resuming(unlock_key, True), advertise_addr)
 
 
 def check_source(source: Path) -> None:
@@ -139,7 +139,7 @@ def check_source(source: Path) -> None:
         verify(source)
 
 
-async def begin_anew(path: Path, how: Resuming, advertise_addr: str | None) -> str:
+async def make_sole_manager(path: Path, how: Resuming, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
     disk, remembered = open_disk(path, unlock_key=how.unlock_key)
     try:

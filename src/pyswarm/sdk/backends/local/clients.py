@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from pyswarm.control.authentication import PROOF_FRAME_BYTES_MAX, Description, authenticate_client
-from pyswarm.control.frames import PULSE_S, QUESTION_BYTES_MAX, BadFrame, Frames
+from pyswarm.control.frames import PULSE_S, REQUEST_BYTES_MAX, BadFrame, Frames
 from pyswarm.control.server import ControlServer
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.observe import log_event
@@ -80,7 +80,7 @@ class ClientServer:
             raise Refused("a client has another secret")
         self._check_available()
         assert self._nursery is not None
-        frames.bytes_max = QUESTION_BYTES_MAX
+        frames.bytes_max = REQUEST_BYTES_MAX
         self._clients[connection] = trio.CancelScope()
         self._nursery.start_soon(self._serve, connection, frames)
 

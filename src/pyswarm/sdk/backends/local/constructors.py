@@ -15,7 +15,7 @@ from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import Prepare, Settings
 from pyswarm.runtime.recovery import resuming
 from pyswarm.runtime.tls import TlsNetwork
-from pyswarm.sdk.authority import Pem, given_root
+from pyswarm.sdk.authority import Pem, parse_root
 from pyswarm.sdk.backends.local.forming import Replica
 from pyswarm.sdk.backends.local.startup import Wait, at_once, until_joined, until_ready
 from pyswarm.sdk.node_options import OPTIONS
@@ -34,7 +34,7 @@ class Plan:
     """The steps for a node whose clients are in service already. They must not time out."""
 
     @takeover.default
-    def _same(self) -> tuple[Prepare, Wait]:
+    def _default_takeover(self) -> tuple[Prepare, Wait]:
         return self.first
 
 
@@ -65,7 +65,7 @@ def _init(
         default_addr_pools=default_addr_pools,
         subnet_size=subnet_size,
         autolock=autolock,
-        root_ca=given_root(root_cert, root_key, settings.network),
+        root_ca=parse_root(root_cert, root_key, settings.network),
     )
     return Plan(settings, (bootstrap.init_swarm(settings, swarm), until_ready))
 

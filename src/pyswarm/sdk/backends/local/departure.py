@@ -13,7 +13,7 @@ from pyswarm.node.calls import Leave
 from pyswarm.raft import Reachability
 from pyswarm.runtime.node import RunningNode
 
-PAUSE_S = 0.01  # the polling interval for changes without a commit
+POLL_S = 0.01  # the polling interval for changes without a commit
 LEAVE_S = 10.0  # how long a leaving manager waits for its demotion
 LEAVING_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. "
@@ -36,7 +36,7 @@ LEAVING_STOPPED_MANAGER = LEAVING_MANAGER + NOT_ACTIVE + LOST_CONSENSUS
 lose."""
 
 
-class ManagerLeaves(FailedPrecondition):
+class ManagerLeaveError(FailedPrecondition):
     """A manager was asked to leave without ``force``. The message says what would be lost."""
 
     def __init__(self, message: str) -> None:
@@ -48,11 +48,11 @@ async def leave(node: RunningNode, *, force: bool) -> None:
     """Leave the swarm and stop the node.
 
     A manager leaves only with ``force``, and is demoted first while there is another manager.
-    Raises ``ManagerLeaves``.
+    Raises ``ManagerLeaveError``.
     """
     if (manager := node.machine.manager) is not None:
         if not force:
-            raise ManagerLeaves(_leave_warning(node))
+            raise ManagerLeaveError(_leave_warning(node))
         if any(id != manager.replica.id for id in manager.replica.configuration.voters):
             await _demote_self(node)
     await node.call(Leave())
@@ -101,4 +101,4 @@ async def _demote_self(node: RunningNode) -> None:
     with suppress(SwarmError), trio.move_on_after(LEAVE_S):
         await node.request(LeaveNode(node.machine.node_id, True), timeout_s=LEAVE_S)
         while node.machine.manager is not None:  # noqa: ASYNC110 - no event announces this
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_S)

@@ -63,7 +63,7 @@ from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
-from pyswarm.sdk.backends.local.admission import admit, remove_former_selves
+from pyswarm.sdk.backends.local.admission import admit, remove_earlier_identities
 from pyswarm.sdk.backends.local.clients import ClientServer
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
@@ -89,7 +89,7 @@ class Replica:
         self,
         settings: Settings,
         swarm: Swarm,
-        how: Resuming,
+        open_options: Resuming,
         peers: str | Sequence[str],
         secret: str | Sequence[str],
         managers: int | None,
@@ -102,7 +102,7 @@ class Replica:
             raise InvalidArgument(
                 "Cluster.form connects replicas over TLS, so its network must be a TlsNetwork"
             )
-        self._how = how
+        self._open_options = open_options
         self._listen = addresses.listen_address(settings.listen_addr)
         self._peers = PeerList.parse(peers, managers, secret, self._listen)
         self._policy = _checked_policy(self._peers, settings, elastic, bootstrap_expect)
@@ -113,7 +113,7 @@ class Replica:
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._deadline = self._report_at = math.inf
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
-        self._own = PeerState("")
+        self._own_state = PeerState("")
         self._is_new = False
         # The last survey before the node started; it identifies the leader.
         self._first_survey: Survey = {}
@@ -137,10 +137,10 @@ class Replica:
                 await trio.sleep(PAUSE_MAX_S)
                 prepared = await self._try_prepare()
             machine = prepared.machine
-            self._own = self._new_run(machine.config.addr, machine.identity)
+            self._own_state = self._new_run(machine.config.addr, machine.identity)
             assert isinstance(prepared.network, NodeNetwork)
             responder = Responder(
-                self._peers.keys, partial(member_state, self._own, machine), self._admit
+                self._peers.keys, partial(member_state, self._own_state, machine), self._admit
             )
             prepared.network.on_formation = responder.receive
             return prepared
@@ -150,7 +150,7 @@ class Replica:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._member = member
         member.nursery.start_soon(ClientServer(member, self._peers.keys).run)
-        member.node.driver.post(peers_found(self._own, self._first_survey))
+        member.node.driver.post(peers_found(self._own_state, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
             async with beside(partial(self._report_delay, member)):
                 await self._wait_for_role(member)
@@ -162,7 +162,7 @@ class Replica:
         with trio.move_on_at(min(self._deadline, trio.current_time() + VOTE_S)):
             if self._is_new and member.is_manager:
                 with suppress(SwarmError):  # at worst, a dead node stays listed
-                    await remove_former_selves(member.node, member.own_node)
+                    await remove_earlier_identities(member.node, member.own_node)
             while self._awaits_vote(member):
                 await _poll(member)
 
@@ -171,11 +171,11 @@ class Replica:
     async def _try_prepare(self) -> PreparedNode | None:
         """Reopen the node, create a swarm or join one. Return None if the managers that answered
         could not be joined."""
-        state_dir, how = self.settings.state, self._how
+        state_dir, open_options = self.settings.state, self._open_options
         check_not_backup(state_dir)
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
-            how = Resuming()  # the key would lock a new directory
-        disk, recovered = await bootstrap.reopen_disk(state_dir, how)
+            open_options = Resuming()  # the key would lock a new directory
+        disk, recovered = await bootstrap.reopen_disk(state_dir, open_options)
         record = None if recovered.is_init_unfinished else recovered.record
         if record is not None:
             try:
@@ -325,9 +325,9 @@ class Replica:
         managers = [one.addr for one in machine.managers]
         all_answers = await self._peers.survey([*addrs, *managers], member.node_id)
         if lacks_leader(machine):
-            member.node.driver.post(peers_found(self._own, all_answers))
+            member.node.driver.post(peers_found(self._own_state, all_answers))
         peers = {addr: all_answers[addr] for addr in addrs}
-        if not self._policy.is_listed and _find_run(peers, self._own.run) is not None:
+        if not self._policy.is_listed and _find_run(peers, self._own_state.run) is not None:
             self._set_listed(True)  # DNS was out of date at the start
             known = machine.agent.description
             labels = {**known.engine_labels, **self._labels}
@@ -350,7 +350,7 @@ class Replica:
                 continue
             survey, _ = await self._survey(member)
             self._note_waiting(
-                check_member(self._own, survey)
+                check_member(self._own_state, survey)
                 or unanswered_peers_error(survey)
                 or PeerUnreachable(f"waiting for {awaited}")
             )
@@ -393,7 +393,7 @@ class Replica:
         """Ask the leader to promote this worker. Return whether it stays a worker for now."""
         self._awaits_promotion = True
         peers, all_answers = await self._survey(member)
-        check_member(self._own, peers)
+        check_member(self._own_state, peers)
         leader = next((addr for addr, one in states_of(all_answers).items() if one.is_leader), None)
         if leader is None:
             self._note_waiting(

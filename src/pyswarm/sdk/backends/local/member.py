@@ -41,7 +41,7 @@ from pyswarm.store import Store
 
 T = TypeVar("T")
 
-WRAP_S = 5.0
+REWRAP_WAIT_S = 5.0
 """How long a change of the unlock key waits until this node's own keys are wrapped with it. On a
 full disk that takes longer, and the node keeps trying in the background."""
 
@@ -276,7 +276,7 @@ class Member(NodeBackend):
 
     async def wait_unlock_key_in_use(self, written: Swarm) -> None:
         # A user who sees a new key may stop the node at once, and must then need that key.
-        with trio.move_on_after(WRAP_S):
+        with trio.move_on_after(REWRAP_WAIT_S):
             while not self.has_stopped and self.store.version < written.version:
                 await self.node.wait_changed()
             await self.node.keys.wait_wrapped()

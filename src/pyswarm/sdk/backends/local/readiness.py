@@ -10,7 +10,7 @@ from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.self_check import own_problem
 from pyswarm.sdk.backends.protocols import with_timeout
 
-PAUSE_S = 0.01  # the polling interval for what no commit announces: a session, a vote
+POLL_S = 0.01  # the polling interval for changes without a commit, such as a new session or a vote
 
 
 def check_alive(node: RunningNode) -> None:
@@ -22,19 +22,19 @@ def check_alive(node: RunningNode) -> None:
 async def wait_ready(node: RunningNode, timeout: float | None) -> None:
     """Wait until the node has a session and, as a manager, the leader reports it as ready."""
 
-    def late() -> SwarmError:
+    def timeout_error() -> SwarmError:
         reason = own_problem(node) or node.machine.agent.reason or "there is no leader"
         return DeadlineExceeded(f"the node is not ready within {timeout:g} s: {reason}")
 
     async def wait() -> None:
         while not _is_ready(node):
             check_alive(node)
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_S)
         while node.machine.manager is not None and not await _can_reach_leader(node):
             check_alive(node)
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_S)
 
-    await with_timeout(wait, timeout, late)
+    await with_timeout(wait, timeout, timeout_error)
 
 
 async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
@@ -43,13 +43,13 @@ async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
     async def wait() -> None:
         while not (_is_ready(node) and (role is Role.WORKER or _is_voter(node))):
             check_alive(node)
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_S)
 
-    def late() -> SwarmError:
+    def timeout_error() -> SwarmError:
         why = f": {problem}" if (problem := own_problem(node)) else ""
         return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{why}")
 
-    await with_timeout(wait, timeout, late)
+    await with_timeout(wait, timeout, timeout_error)
 
 
 async def _can_reach_leader(node: RunningNode) -> bool:

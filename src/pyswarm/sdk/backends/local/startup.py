@@ -33,7 +33,7 @@ from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.backends.local.member import Member
-from pyswarm.sdk.backends.local.readiness import PAUSE_S, wait_joined, wait_ready
+from pyswarm.sdk.backends.local.readiness import POLL_S, wait_joined, wait_ready
 from pyswarm.storage import MemoryDirectory
 
 Wait = Callable[[Member], Awaitable[None]]  # waits for a condition before the block is entered
@@ -56,7 +56,7 @@ async def until_joined(member: Member) -> None:
     with trio.fail_after(JOIN_TIMEOUT_S):
         while (node := member.node.machine.agent.node) is None:
             member.check_alive()
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_S)
     await wait_joined(member.node, node.spec.desired_role, JOIN_TIMEOUT_S)
 
 
@@ -69,13 +69,13 @@ def entered(settings: Settings, prepare: Prepare, wait: Wait) -> Startable[Membe
 async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIterator[Member]:
     """Run the node that ``prepare`` creates in this loop; the block begins after ``wait``."""
     with plain_errors():
-        async with _member(settings, prepare) as member:
+        async with _run_member(settings, prepare) as member:
             await wait(member)
             yield member
 
 
 @asynccontextmanager
-async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
+async def _run_member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
     callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
     _check_clock(settings)
     check_node_can_run()
@@ -95,7 +95,9 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
         ):
             start_certificates(prepared.network, node, prepared.disk, nursery)
             describe = partial(described, settings, prepared.executor)
-            nursery.start_soon(keep_described, node, describe, SelfCheck(node, prepared.executor))
+            nursery.start_soon(
+                refresh_description, node, describe, SelfCheck(node, prepared.executor)
+            )
             if prepared.disk.is_lasting:
                 nursery.start_soon(save_commit_hints, node, prepared.disk)
             if settings.ipam:
@@ -128,7 +130,7 @@ def _check_clock(settings: Settings) -> None:
 DESCRIBE_EVERY_S = 20.0  # as in Swarm
 
 
-async def keep_described(
+async def refresh_description(
     node: RunningNode, describe: Callable[[], NodeDescription], check: SelfCheck
 ) -> None:
     """Keep the node's description up to date until cancelled: memory may be added, and faults come

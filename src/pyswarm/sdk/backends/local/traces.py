@@ -21,7 +21,7 @@ from pyswarm.model import Service, Task, TaskState
 from pyswarm.runtime.node import RunningNode
 from pyswarm.store import Commit
 
-FOLLOWED_S = 600.0  # the span of a task that has not started by then is ended anyway
+FOLLOW_TIMEOUT_S = 600.0  # the span of a task that has not started by then is ended anyway
 TASKS_MAX = 1000  # tasks of one request that get spans
 
 
@@ -43,65 +43,67 @@ async def request(
         span.set_attribute("swarm.id", getattr(value, "id", ""))
         at = getattr(value, "updated_at", 0.0)
         if at:
-            turn = tracer.start_span("turn and commit", start_time=_ns(at))
+            turn = tracer.start_span("turn and commit", start_time=_nanoseconds(at))
             turn.set_attribute("swarm.version", value.version)
             turn.end()
         if isinstance(value, Service):
             parent = trace.set_span_in_context(span)
-            follower = _Tasks(tracer, parent, value)
+            follower = _TaskSpans(tracer, parent, value)
             loop.soon(lambda: trio.lowlevel.spawn_system_task(follower.follow, node))
     return value
 
 
-def _ns(seconds: float) -> int:
+def _nanoseconds(seconds: float) -> int:
     return min(int(seconds * 1e9), time.time_ns())
 
 
-class _Tasks:
+class _TaskSpans:
     """The spans of the tasks that a request created."""
 
     def __init__(self, tracer: Any, parent: Any, service: Service) -> None:
         self._tracer = tracer
         self._parent = parent
         self._service = service
-        self._open: dict[str, Any] = {}
+        self._spans: dict[str, Any] = {}
 
     async def follow(self, node: RunningNode) -> None:
         """Follow the tasks until all run or have ended."""
-        with trio.move_on_after(FOLLOWED_S):
+        with trio.move_on_after(FOLLOW_TIMEOUT_S):
             try:
                 version = self._service.version
                 watch: Any = node.watch(version - 1, ("task",))
                 async with aclosing(watch) as commits:
                     async for commit in commits:
-                        self._note(commit)
-                        if commit.version >= version and not self._open:
+                        self._apply_commit(commit)
+                        if commit.version >= version and not self._spans:
                             break
             except SwarmError:
                 pass  # the node stops, or the history is gone
-        for span in self._open.values():
+        for span in self._spans.values():
             span.end()
 
-    def _note(self, commit: Commit) -> None:
+    def _apply_commit(self, commit: Commit) -> None:
         for change in commit.changes:
             if change.new is not None:
-                self._take(change.new, is_new=change.old is None, at=commit.stamp)
+                self._update_span(change.new, is_new=change.old is None, at=commit.stamp)
 
-    def _take(self, task: Task, *, is_new: bool, at: float) -> None:
+    def _update_span(self, task: Task, *, is_new: bool, at: float) -> None:
         if task.service_id != self._service.id:
             return
-        if is_new and len(self._open) < TASKS_MAX:
+        if is_new and len(self._spans) < TASKS_MAX:
             name = f"task {self._service.spec.name}.{task.slot or task.node_id}"
-            span = self._tracer.start_span(name, self._parent, start_time=_ns(task.created_at))
-            self._open[task.id] = span
-        span = self._open.get(task.id)
+            span = self._tracer.start_span(
+                name, self._parent, start_time=_nanoseconds(task.created_at)
+            )
+            self._spans[task.id] = span
+        span = self._spans.get(task.id)
         if span is None:
             return
         span.set_attribute("swarm.node", task.node_id)
-        span.add_event(str(task.state), timestamp=_ns(at))
+        span.add_event(str(task.state), timestamp=_nanoseconds(at))
         if task.state >= TaskState.RUNNING:
             if task.err:
                 from opentelemetry.trace import StatusCode
 
                 span.set_status(StatusCode.ERROR, task.err)
-            self._open.pop(task.id).end(_ns(at))
+            self._spans.pop(task.id).end(_nanoseconds(at))
