@@ -49,6 +49,9 @@ RETRY_MAX_S = 1.0  # the longest pause between two attempts to release a lock
 RELEASE_TIMEOUT_S = 5.0
 """How long the end of a block waits for its release, which then continues in the background."""
 
+LEAVE_TIMEOUT_S = 0.5
+"""How long a caller whose ``timeout`` has passed still waits to leave the queue."""
+
 SUSPEND_CHECK_S = 0.25
 """How often a lease is checked against its clock, because timers do not advance while the system is
 suspended."""
@@ -340,6 +343,11 @@ async def _acquire(
 ) -> Lease:
     """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
+    deadline = trio.current_time() + timeout if timeout else inf
+
+    async def leave(lease: Lease) -> None:
+        rest = max(deadline - trio.current_time(), LEAVE_TIMEOUT_S)
+        await release(locks, lease, timeout=min(rest, RELEASE_TIMEOUT_S))
 
     async def acquire_with_retries() -> Lease:
         while True:
@@ -351,15 +359,15 @@ async def _acquire(
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
-                    await release(locks, lease)
+                    await leave(lease)
                 if not wait or locks._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
-                await release(locks, lease)
+                await leave(lease)
                 raise
             else:
-                await release(locks, lease)
+                await leave(lease)
 
     def late() -> DeadlineExceeded:
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
@@ -382,10 +390,17 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     return bool(lease.token) and lease.is_held
 
 
-async def release(locks: Locks, lease: Lease, error: str = "", *, is_patient: bool = False) -> None:
-    """Release a lock or leave its queue, and continue in the background if that does not succeed
-    soon. The caller waits for more than one attempt only if ``is_patient`` is true."""
-    with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True):
+async def release(
+    locks: Locks,
+    lease: Lease,
+    error: str = "",
+    *,
+    is_patient: bool = False,
+    timeout: float = RELEASE_TIMEOUT_S,
+) -> None:
+    """Release a lock or leave its queue, and continue in the background after ``timeout`` seconds.
+    The caller waits for more than one attempt only if ``is_patient`` is true."""
+    with trio.move_on_after(min(lease.ttl, timeout), shield=True):
         try:
             await locks._release(lease._id, error)
             return

@@ -50,6 +50,19 @@ async def test_a_waiter_that_gives_up_leaves_the_queue() -> None:
         assert [one.token for one in await cluster.locks.list()] == [lease.token]
 
 
+async def test_a_timeout_is_kept_when_the_swarm_does_not_answer() -> None:
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        swarm.network.isolate(leader.addr)
+        began = trio.current_time()
+        with pytest.raises(DeadlineExceeded, match="not acquired within 1 s"):
+            await leader.lock("migrate", timeout=1).start()
+        assert trio.current_time() - began < 2
+        swarm.network.heal()
+        await swarm.advance(10)
+        assert await leader.locks.list() == []
+
+
 async def test_an_exception_or_a_cancellation_releases_the_lock() -> None:
     async with one_node() as cluster:
         with pytest.raises(KeyError):
