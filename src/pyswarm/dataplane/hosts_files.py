@@ -38,6 +38,7 @@ from pyswarm.agent import TaskContext, TaskRejected, parse_environment
 from pyswarm.agent.context import own_addresses
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm.dataplane.port_discovery import PortWatcher
+from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.temporary import PREFIX, TemporaryDirectory, temporary_place
 from pyswarm.model import PortConfig, Task
 from pyswarm.network import Asker, Names, NetworksView
@@ -286,7 +287,9 @@ class TaskNames:
             given.reports_ports = True
             given.env[ADDRESS] = address
             former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
-            if sockets := open_dns_sockets(
+            if virtual_clock() is not None:  # nothing can send a query in virtual time
+                given.env[DNS] = f"{address}:{DNS_PORT}"
+            elif sockets := open_dns_sockets(
                 address, int(former) if former.isdecimal() else DNS_PORT
             ):
                 host, port = sockets[0].getsockname()

@@ -12,6 +12,7 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 import trio.testing
@@ -341,3 +342,19 @@ def test_an_application_runs_in_the_asyncio_loop_of_a_swarm_in_real_time():
             assert await events.get() == "cancelled"
 
     asyncio.run(main())
+
+
+async def test_a_task_on_a_network_opens_no_real_socket():
+    seen = []
+
+    async def note(task):
+        seen.append(task.env["PYSWARM_DNS"])
+        await trio.sleep_forever()
+
+    async with virtual(images={"note": note}) as swarm:
+        before = set(psutil.Process().net_connections())
+        await swarm["node-1"].networks.create("back")
+        await swarm["node-1"].services.create("web", image="note", networks=["back"])
+        await swarm.advance(1)
+        assert set(psutil.Process().net_connections()) <= before
+    assert [one.rpartition(":")[2] for one in seen] == ["53"]
