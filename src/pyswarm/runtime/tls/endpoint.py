@@ -534,8 +534,10 @@ class TlsEndpoint:
             connection.put(RootResponse(self.present_root(), at))
         elif not isinstance(message, (FormOpen, FormQuestion)):
             self._receive(peer, connection.addr, message)
-        elif self.on_formation is None or self._nursery is None or not connection.own_chain:
+        elif self.on_formation is None or not connection.own_chain:
             connection.put(FormChallenge(is_member=True))
+        elif self._nursery is None:  # a forming replica closes its endpoint before its node starts
+            connection.close()
         else:
             self.on_formation(connection, message, self._nursery)
 

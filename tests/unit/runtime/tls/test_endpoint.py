@@ -19,6 +19,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.raft import Configuration, message as raft
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, connection, endpoint, wire
 from pyswarm.runtime.tls.endpoint import CONNECT_S, TlsEndpoint
+from pyswarm.runtime.tls.forming import ask_peer
 from swarms import until
 
 NOW = time.time()
@@ -283,3 +284,12 @@ async def test_a_worker_cannot_claim_a_managers_address() -> None:
         worker.say(a, Heartbeat("2"))
         await until(lambda: a.door.refused["peer"] == 1)
         assert len(a.heard) == 1
+
+
+async def test_a_stopping_replica_is_not_mistaken_for_a_node_without_form() -> None:
+    async with peers(Peer("a")) as (a,):
+        addr = a.door.addr
+        assert (await ask_peer(addr, [b"key"])).cause == "not-forming"
+        a.door.on_formation = lambda *_: None
+        a.door._nursery = None  # as in the moment before its connections are cancelled
+        assert (await ask_peer(addr, [b"key"])).cause == "unreachable"
