@@ -53,6 +53,9 @@ ROOTLESS = """
 chown -R nobody "$0"; export HOME="$0" XDG_RUNTIME_DIR="$0"
 exec setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"
 """
+WATCHDOG = 'read -r _; kill -TERM "$0"; kill -CONT "$0"'
+"""Stops an engine when its standard input closes, as it does when the test run is killed. A
+parent-death signal would also fire when the thread that started the engine ends."""
 SUBORDINATES = ("/etc/subuid", "/etc/subgid")
 
 
@@ -69,6 +72,7 @@ class EngineProcess:
     """More of its command line."""
     is_rootless: bool = False
     """Podman alone: as the user ``nobody``, in a test that has mounts of its own."""
+    _watchdog: subprocess.Popen[bytes] | None = attrs.field(default=None, init=False)
 
     @property
     def address(self) -> str:
@@ -95,10 +99,24 @@ class EngineProcess:
                 stderr=log,
                 start_new_session=True,
             )
+        self._stop_watchdog()
+        self._watchdog = subprocess.Popen(
+            ["sh", "-c", WATCHDOG, str(self.process.pid)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
         until = time.monotonic() + PATIENCE_S
         while not self._answers():
             assert self.process.poll() is None and time.monotonic() < until, self.log()
             time.sleep(0.05)
+
+    def _stop_watchdog(self) -> None:
+        if self._watchdog is not None:
+            self._watchdog.kill()
+            self._watchdog.communicate()
+            self._watchdog = None
 
     @property
     def beside(self) -> tuple[str, ...]:
@@ -171,6 +189,7 @@ class EngineProcess:
     def kill(self) -> None:
         """As by a crash. Containers go on."""
         assert self.process is not None
+        self._stop_watchdog()
         self.process.kill()
         self.process.wait()
         below = self.directory / "run/containerd/containerd.pid"
@@ -181,14 +200,17 @@ class EngineProcess:
             (self.directory / "pid").unlink()
 
     def stop(self) -> None:
-        if self.process is not None and self.process.poll() is None:
-            try:
-                self.clear()
-            finally:
-                self.process.terminate()
-                self.process.wait()
-                if self.is_rootless:
-                    self._end_rootless()
+        if self.process is None or self.process.poll() is not None:
+            self._stop_watchdog()
+            return
+        try:
+            self.clear()
+        finally:
+            self.process.terminate()
+            self._stop_watchdog()
+            self.process.wait()
+            if self.is_rootless:
+                self._end_rootless()
 
     def _end_rootless(self) -> None:
         """What Podman leaves of an ordinary user: the service, and what holds its namespaces."""
