@@ -537,7 +537,7 @@ class TlsEndpoint:
         elif self.on_formation is None or not connection.own_chain:
             connection.put(FormChallenge(is_member=True))
         elif self._nursery is None:  # a forming replica closes its endpoint before its node starts
-            connection.close()
+            raise Refused("this endpoint is closing")
         else:
             self.on_formation(connection, message, self._nursery)
 
