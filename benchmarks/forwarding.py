@@ -27,7 +27,7 @@ from harness.traffic import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, conf
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.relay import Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import connect, send_at_once
+from pyswarm.dataplane.mesh.sockets import connect, disable_buffering
 
 CORES = len(os.sched_getaffinity(0))
 WAYS = {
@@ -56,7 +56,7 @@ def proxy(kind: str, port: int, target: int) -> None:
     def accept(_: int) -> None:
         client, _ = listener.accept()
         client.setblocking(False)
-        send_at_once(client)
+        disable_buffering(client)
 
         def join(task: socket.socket | None) -> None:
             assert task is not None

@@ -33,7 +33,7 @@ def take_leave() -> None:
     global _is_apart
     if can_make_namespaces() and not _is_apart:
         _is_apart = True
-        sandbox.call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNS | CLONE_NEWNET))
+        sandbox.check_call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNS | CLONE_NEWNET))
         with socket.socket() as kernel:
             ioctl(kernel, SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", IFF_UP))
         sandbox.mount("", "/", "", sandbox.MS_REC | sandbox.MS_PRIVATE)

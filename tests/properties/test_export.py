@@ -10,7 +10,7 @@ from hypothesis import given
 
 from properties.test_api_convert import services
 from pyswarm.compose import export_stack, load_stack
-from pyswarm.compose.export import comparable
+from pyswarm.compose.export import comparable_spec
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
 from pyswarm.model.differences import differences
@@ -33,5 +33,7 @@ def test_export_reports_settings_that_a_stack_file_cannot_express(spec: ServiceS
         for mistake in error.details["mistakes"]:
             assert f"{mistake['at']} has to be changed" in told
         return
-    for one in differences(comparable(spec, "web"), comparable(read.services["shop_web"], "web")):
+    for one in differences(
+        comparable_spec(spec, "web"), comparable_spec(read.services["shop_web"], "web")
+    ):
         assert f"shop_web differs when deployed from this file: {one}" in told

@@ -176,7 +176,7 @@ def through_a_call(spec: Any) -> Any:
 
     echo.__annotations__ = {"value": type(spec), "return": type(spec)}
     [received], _ = values.unpack_arguments(echo, *values.pack_arguments(echo, [spec], {}))
-    return values.result_in(echo, values.unpack(values.pack_result(echo, received)))
+    return values.decode_result(echo, values.unpack(values.pack_result(echo, received)))
 
 
 @given(specs(supported))

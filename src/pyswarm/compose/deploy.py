@@ -6,8 +6,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import Ignored, Key, Keys, by_name, joined, section
-from pyswarm.compose.values import cpus, labels, name, ratio, seconds, size, texts, whole, word
+from pyswarm.compose.keys import Ignored, Key, Keys, concatenate, merge_by_name, section
+from pyswarm.compose.values import (
+    cpus,
+    labels,
+    name,
+    one_of,
+    ratio,
+    seconds,
+    size,
+    texts,
+    whole_number,
+)
 from pyswarm.model.limits import CONSTRAINTS, LABELS, PREFERENCES
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import MODE_WORDS, Preference, RestartPolicy, UpdateConfig
@@ -20,7 +30,7 @@ def _preferences(entry: Entry) -> tuple[Preference, ...]:
 
 
 def _generic(entry: Entry) -> tuple[GenericResource, ...]:
-    spec = {"kind": name, "value": whole}
+    spec = {"kind": name, "value": whole_number}
     found = []
     for item in entry.entries():
         raw = item.fields({"discrete_resource_spec": lambda inner: inner.fields(spec)})
@@ -42,59 +52,68 @@ LIMITS: Keys = {
 }
 RESOURCES: Keys = {
     "limits": section(
-        "the maximum that a task can use", {**LIMITS, "pids": Key(whole, "a number of processes")}
+        "the maximum that a task can use",
+        {**LIMITS, "pids": Key(whole_number, "a number of processes")},
     ),
     "reservations": section(
         "the resources that a node must have free",
         {
             **LIMITS,
-            "generic_resources": Key(_generic, "counts of custom resources, such as GPUs", joined),
+            "generic_resources": Key(
+                _generic, "counts of custom resources, such as GPUs", concatenate
+            ),
             "devices": Ignored("reserve devices with generic_resources"),
         },
     ),
 }
-CHANGE: Keys = {
-    "parallelism": Key(whole, "tasks to replace at once (default 1); 0 means all"),
+UPDATE_KEYS: Keys = {
+    "parallelism": Key(whole_number, "tasks to replace at once (default 1); 0 means all"),
     "delay": Key(seconds, "the pause between replacements"),
-    "failure_action": Key(word(*map(str, FailureAction)), "`pause`, `continue` or `rollback`"),
+    "failure_action": Key(one_of(*map(str, FailureAction)), "`pause`, `continue` or `rollback`"),
     "monitor": Key(seconds, "how long each new task is monitored"),
     "max_failure_ratio": Key(ratio, "the fraction of tasks that may fail"),
-    "order": Key(word(*map(str, UpdateOrder)), "`stop-first` or `start-first`"),
+    "order": Key(one_of(*map(str, UpdateOrder)), "`stop-first` or `start-first`"),
 }
 RESTART: Keys = {
-    "condition": Key(word(*map(str, RestartCondition)), "`any`, `on-failure` or `none`"),
+    "condition": Key(one_of(*map(str, RestartCondition)), "`any`, `on-failure` or `none`"),
     "delay": Key(seconds, "the time before the replacement starts"),
-    "max_attempts": Key(whole, "the maximum number of restarts"),
+    "max_attempts": Key(whole_number, "the maximum number of restarts"),
     "window": Key(seconds, "the period in which restarts are counted"),
 }
 DEPLOY: Keys = {
-    "mode": Key(word(*MODE_WORDS.values()), ", ".join(f"`{mode}`" for mode in MODE_WORDS.values())),
-    "replicas": Key(whole, "the number of tasks (default 1), or of a job's completions"),
-    "labels": Key(labels, "service labels; `pyswarm.…` labels are settings", by_name, limit=LABELS),
-    "endpoint_mode": Key(word("vip", "dnsrr"), "`vip` or `dnsrr`"),
+    "mode": Key(
+        one_of(*MODE_WORDS.values()), ", ".join(f"`{mode}`" for mode in MODE_WORDS.values())
+    ),
+    "replicas": Key(whole_number, "the number of tasks (default 1), or of a job's completions"),
+    "labels": Key(
+        labels, "service labels; `pyswarm.…` labels are settings", merge_by_name, limit=LABELS
+    ),
+    "endpoint_mode": Key(one_of("vip", "dnsrr"), "`vip` or `dnsrr`"),
     "resources": section("resource limits and reservations", RESOURCES),
     "restart_policy": section("when to replace a task that has exited", RESTART),
-    "update_config": section("rolling update settings", CHANGE),
-    "rollback_config": section("rollback settings", CHANGE),
+    "update_config": section("rolling update settings", UPDATE_KEYS),
+    "rollback_config": section("rollback settings", UPDATE_KEYS),
     "placement": section(
         "where tasks may run",
         {
-            "constraints": Key(texts, "`node.role == manager`", joined, limit=CONSTRAINTS),
+            "constraints": Key(texts, "`node.role == manager`", concatenate, limit=CONSTRAINTS),
             "preferences": Key(
-                _preferences, "`spread: node.labels.zone`", joined, limit=PREFERENCES
+                _preferences, "`spread: node.labels.zone`", concatenate, limit=PREFERENCES
             ),
-            "max_replicas_per_node": Key(whole, "the maximum number of tasks per node"),
+            "max_replicas_per_node": Key(whole_number, "the maximum number of tasks per node"),
         },
     ),
 }
 
 
-def change(raw: Mapping[str, Any] | None) -> UpdateConfig | None:
+def update_config(raw: Mapping[str, Any] | None) -> UpdateConfig | None:
     """Return the settings of an update or rollback."""
     return None if raw is None else UpdateConfig(**{**raw, "monitor": raw.get("monitor") or None})
 
 
-def restart(raw: Mapping[str, Any] | None, old: RestartPolicy | str | None) -> RestartPolicy | None:
+def restart_policy(
+    raw: Mapping[str, Any] | None, old: RestartPolicy | str | None
+) -> RestartPolicy | None:
     """Return the restart policy; ``old`` is what the service's own ``restart`` says."""
     if raw is not None:
         return RestartPolicy(**raw)
@@ -118,7 +137,7 @@ def options(raw: Mapping[str, Any]) -> dict[str, Any]:
         "reserve_cpu": reserved.get("cpus"),
         "reserve_memory": reserved.get("memory"),
         "generic": reserved.get("generic_resources"),
-        "update": change(raw.get("update_config")),
-        "rollback": change(raw.get("rollback_config")),
+        "update": update_config(raw.get("update_config")),
+        "rollback": update_config(raw.get("rollback_config")),
     }
     return {key: value for key, value in found.items() if value is not None}

@@ -91,7 +91,7 @@ def _value(entry: re.Match[str], variables: Variables, dialect: Dialect) -> str 
     if single is not None:
         return re.sub(r"\\(.)", lambda x: "'" if x[1] == "'" else x[0], single, flags=re.DOTALL)
     if double is not None:
-        return variables.substitute(_escape.sub(_unescaped, double), lambda *_: None)
+        return variables.substitute(_escape.sub(_unescape, double), lambda *_: None)
     if plain is None:
         return None
     # For Compose, a comment begins only at a space, and never at the start of a value.
@@ -99,7 +99,7 @@ def _value(entry: re.Match[str], variables: Variables, dialect: Dialect) -> str 
     return variables.substitute(plain.strip(), lambda *_: None)
 
 
-def _unescaped(escape: re.Match[str]) -> str:
+def _unescape(escape: re.Match[str]) -> str:
     """Return what an escape in double quotes means. An unknown one keeps its backslash."""
     if not escape[1].startswith("0"):
         return _escaped.get(escape[1], escape[0])

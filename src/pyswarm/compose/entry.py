@@ -26,7 +26,7 @@ T = TypeVar("T")
 MISTAKES_MAX = 100  # reported at once; more usually have one cause
 COMPARED_MAX = 500  # names that a wrong one is compared with
 FILES_MAX = 2000  # files that ``include`` and ``extends`` read for one stack
-KNOWN_MAX = 12  # keys that a hint names
+HINTED_KEYS_MAX = 12  # keys that a hint names
 OWN_PREFIX = "x-pyswarm-"
 """A key with this prefix means the same as without it, and the docker CLI skips it."""
 
@@ -142,13 +142,13 @@ class Entry(Place):
             self.value.file, self.value.line, self.value.column = node.file, node.line, node.column
             self.value.plain = False  # a string, even if it looks like a number
 
-    def _below(self, step: str, value: Any) -> Entry:
+    def _child(self, step: str, value: Any) -> Entry:
         path = f"{self.path}{step}" if self.path else step.lstrip(".")
         return Entry(value, self.file, path, self.notes)
 
     def at(self, key: str) -> Entry:
         """Return the value under a key of the mapping here."""
-        return self._below(f".{key}", self.value[key])
+        return self._child(f".{key}", self.value[key])
 
     def warn(self, problem: str, instead: str = "", severity: Severity = Severity.NORMAL) -> None:
         """Warn about the value here; ``instead`` says what to do."""
@@ -163,7 +163,7 @@ class Entry(Place):
             return default
 
     @contextmanager
-    def noted(self) -> Iterator[None]:
+    def collecting_errors(self) -> Iterator[None]:
         """Collect mistakes made within the block; those without a place get this one."""
         try:
             yield
@@ -187,7 +187,7 @@ class Entry(Place):
                 if not key.startswith("x-"):
                     self._note_unknown(key, readers)
                 continue
-            entry = self._below(f".{key}", value)
+            entry = self._child(f".{key}", value)
             if not entry.is_null:
                 raw = entry.attempt(read)
                 if raw is not None:
@@ -204,7 +204,7 @@ class Entry(Place):
     def _note_unknown(self, key: ScalarNode, known: Mapping[str, Any]) -> None:
         near = self.nearest(key, known)
         problem = "unknown key" + (f", did you mean {near!r}?" if near else "")
-        hint = "" if near or len(known) > KNOWN_MAX else f"known: {', '.join(known)}"
+        hint = "" if near or len(known) > HINTED_KEYS_MAX else f"known: {', '.join(known)}"
         inner = self.value[key]
         if inner.__class__ is MappingNode and "image" in inner:
             hint = "is this a service? Indent it under 'services:' like the others"
@@ -216,10 +216,10 @@ class Entry(Place):
         """Return the elements of the list here."""
         if self.value.__class__ is not SequenceNode:
             raise self.wrong("a list")
-        return [self._below(f"[{index}]", value) for index, value in enumerate(self.value)]
+        return [self._child(f"[{index}]", value) for index, value in enumerate(self.value)]
 
     def named(self) -> dict[str, Entry]:
         """Return the values of the mapping here, by names that users chose."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
-        return {str(key): self._below(f".{key}", value) for key, value in self.value.items()}
+        return {str(key): self._child(f".{key}", value) for key, value in self.value.items()}

@@ -15,7 +15,7 @@ import attrs
 
 from pyswarm.compose.dotenv import decode_lines, parse_dotenv
 from pyswarm.compose.entry import Entry, Severity
-from pyswarm.compose.values import flag, name, pairs, word
+from pyswarm.compose.values import flag, name, one_of, pairs
 from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.document import MappingNode, Place, ScalarNode
 from pyswarm.errors import InvalidArgument
@@ -41,7 +41,7 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
         if item.value.__class__ is ScalarNode:
             found.append(EnvFile(name(item), item))
             continue
-        raw = item.fields({"path": name, "required": flag, "format": word("raw")})
+        raw = item.fields({"path": name, "required": flag, "format": one_of("raw")})
         if "path" not in raw:
             raise item.refuse("'path' is missing")
         found.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
@@ -52,12 +52,12 @@ def environment(entry: Entry) -> dict[str, str | None]:
     """Return the variables that a service sets itself."""
     is_mapping = entry.value.__class__ is MappingNode
     return {
-        key: _filled(key, value, entry.at(key) if is_mapping and not value else entry)
+        key: _value_or_inherited(key, value, entry.at(key) if is_mapping and not value else entry)
         for key, value in pairs(entry).items()
     }
 
 
-def _filled(key: str, value: str | None, place: Entry) -> str | None:
+def _value_or_inherited(key: str, value: str | None, place: Entry) -> str | None:
     """Return the value, or the shell's value if it has none."""
     notes, warn = place.notes, partial(place.warn, severity=Severity.SERIOUS)
     if value is None:
@@ -92,7 +92,7 @@ def read_variables(
         node = ScalarNode()
         node.file, node.line = path, number
         place = Entry(node, path, "", notes)
-        found[key] = _filled(key, written, place)
+        found[key] = _value_or_inherited(key, written, place)
         if written and as_compose.get(key, written) != written:
             problem = f"quotes, comments, spaces and $ are part of the value of {key}"
             place.warn(problem, USE_COMPOSE, Severity.SERIOUS)

@@ -17,11 +17,11 @@ import attrs
 from pyswarm.compose.entry import Diagnostics
 from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.loader import load_stack
-from pyswarm.compose.mounts import Base, VolumeUse
+from pyswarm.compose.mounts import BaseDirectories, VolumeUse
 from pyswarm.compose.security import options_of
-from pyswarm.compose.services import NODES_OWN, ObjectUse
+from pyswarm.compose.services import PREDEFINED_NETWORKS, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
-from pyswarm.compose.writer import one_file
+from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.differences import differences
 from pyswarm.model.images import ImageReference
@@ -95,11 +95,11 @@ class _Export:
             if service.spec.task.container is None:
                 self._note(f"service {service.spec.name} runs no container: it is left out")
                 continue
-            specs[key] = self._known(service.spec)
+            specs[key] = self._with_network_names(service.spec)
             self._raw["services"][key] = self._service(key, specs[key])
-        found = ProjectFiles(Base(FOLDER, ""), Diagnostics({}), _nothing)
+        found = ProjectFiles(BaseDirectories(FOLDER, ""), Diagnostics({}), _no_such_file)
         found.raw = {kind: things for kind, things in self._raw.items() if things}
-        data = one_file(found)
+        data = merged_document(found)
         labels = {
             node.hostname or node.id: dict(node.spec.labels) for node in nodes if node.spec.labels
         }
@@ -119,7 +119,7 @@ class _Export:
         """Return the name in the file of the object that the swarm calls ``name``."""
         return name.removeprefix(f"{self._stack}_")
 
-    def _known(self, spec: ServiceSpec) -> ServiceSpec:
+    def _with_network_names(self, spec: ServiceSpec) -> ServiceSpec:
         """Return ``spec`` with the names of networks in place of their ids."""
         names = {id: one.name for id, one in self._networks.items()}
         return with_networks(spec, lambda id: names.get(id, id))
@@ -145,7 +145,7 @@ class _Export:
             "stdin_open": container.open_stdin,
             "read_only": container.read_only,
             "stop_signal": container.stop_signal,
-            "healthcheck": _filled(attrs.asdict(container.healthcheck))
+            "healthcheck": _without_empty(attrs.asdict(container.healthcheck))
             if container.healthcheck
             else None,
             "labels": _without(container.labels, NAMESPACE),
@@ -167,13 +167,15 @@ class _Export:
             "ulimits": {one.name: one for one in container.ulimits},
             "oom_score_adj": container.oom_score_adj,
             "isolation": container.isolation,
-            "credential_spec": self._account(container) if account else None,
-            "logging": _filled({"driver": task.log_driver.name, "options": task.log_driver.options})
+            "credential_spec": self._credential_spec(container) if account else None,
+            "logging": _without_empty(
+                {"driver": task.log_driver.name, "options": task.log_driver.options}
+            )
             if task.log_driver
             else None,
             "deploy": _deploy(spec),
         }
-        found = _filled(raw)
+        found = _without_empty(raw)
         if container.stop_grace_period is not None:  # 0 is not the default
             found["stop_grace_period"] = container.stop_grace_period
         return found
@@ -185,13 +187,13 @@ class _Export:
             spec = next((one for one in self._networks.values() if one.name == target), None)
             self._raw["networks"][name] = self._network_keys(name, target, spec)
         aliases = list(attachment.aliases)
-        if target not in NODES_OWN and aliases[-1:] == [key]:
+        if target not in PREDEFINED_NETWORKS and aliases[-1:] == [key]:
             aliases.pop()
-        raw = _filled({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
+        raw = _without_empty({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
         return name, ObjectUse(name, raw, None)  # type: ignore[arg-type]
 
     def _network_keys(self, key: str, name: str, spec: NetworkSpec | None) -> dict[str, Any]:
-        if name in NODES_OWN:
+        if name in PREDEFINED_NETWORKS:
             return {"name": name, "external": True}
         if spec is None or spec.labels.get(NAMESPACE, self._stack) not in self._owners:
             self._note(f"network {name} must already exist: it belongs to another stack")
@@ -202,7 +204,7 @@ class _Export:
             "config": spec.ipam.configs,
             "options": spec.ipam.options,
         }
-        return _filled(
+        return _without_empty(
             {
                 **named,
                 "driver": spec.driver,
@@ -211,7 +213,7 @@ class _Export:
                 "attachable": spec.attachable,
                 "internal": spec.internal,
                 "enable_ipv6": spec.ipv6,
-                "ipam": _filled(ipam),
+                "ipam": _without_empty(ipam),
             }
         )
 
@@ -226,14 +228,16 @@ class _Export:
         if mount.bind and mount.bind.propagation:
             raw["bind"] = {"propagation": mount.bind.propagation}
         if mount.tmpfs:
-            raw["tmpfs"] = _filled({"size": mount.tmpfs.size_bytes, "mode": mount.tmpfs.mode})
+            raw["tmpfs"] = _without_empty(
+                {"size": mount.tmpfs.size_bytes, "mode": mount.tmpfs.mode}
+            )
         options = mount.volume or VolumeOptions()
         if mount.type is MountType.VOLUME:
-            raw["volume"] = _filled({"nocopy": options.no_copy, "subpath": options.subpath})
+            raw["volume"] = _without_empty({"nocopy": options.no_copy, "subpath": options.subpath})
             if mount.source:
                 raw["source"] = self._named_volume(mount.source, options)
                 self._note(f"volume {mount.source} is exported without its data")
-        return VolumeUse(_filled(raw), None)  # type: ignore[arg-type]
+        return VolumeUse(_without_empty(raw), None)  # type: ignore[arg-type]
 
     def _named_volume(self, name: str, options: VolumeOptions) -> str:
         key = self._key(name)
@@ -247,7 +251,7 @@ class _Export:
             "driver_opts": options.driver_options,
             "labels": _without(options.labels, NAMESPACE),
         }
-        self._raw["volumes"][key] = _filled(raw)
+        self._raw["volumes"][key] = _without_empty(raw)
         return key
 
     def _file(self, kind: str, reference: Any) -> ObjectUse:
@@ -287,17 +291,19 @@ class _Export:
         if text is None:
             path = posixpath.join("configs", key)
             self._files[path] = content
-        things[key] = {**_filled(raw), **({"content": text} if text else {"file": path})}
+        things[key] = {**_without_empty(raw), **({"content": text} if text else {"file": path})}
         return key
 
-    def _account(self, container: ContainerSpec) -> dict[str, str]:
+    def _credential_spec(self, container: ContainerSpec) -> dict[str, str]:
         assert container.privileges is not None
         account = container.privileges.credential_spec
         assert account is not None
         ids = {one.config_id: one.config_name for one in container.configs if one.config_id}
         name = ids.get(account.config, account.config)
         config = self._payload("configs", name) if name else ""
-        return _filled({"config": config, "file": account.file, "registry": account.registry})
+        return _without_empty(
+            {"config": config, "file": account.file, "registry": account.registry}
+        )
 
     # -- reading it again
 
@@ -318,11 +324,11 @@ class _Export:
             again = read.services[f"{self._stack}_{key}"]
             if spec.name != again.name:
                 self._note(f"service {spec.name} is called {again.name} in a stack")
-            for one in differences(comparable(spec, key), comparable(again, key)):
+            for one in differences(comparable_spec(spec, key), comparable_spec(again, key)):
                 self._note(f"service {spec.name} differs when deployed from this file: {one}")
 
 
-def comparable(spec: ServiceSpec, key: str = "") -> ServiceSpec:
+def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
     """Return ``spec`` without what may differ between equivalent specs: ids, digests, credentials,
     the labels of a stack, the alias ``key``, and the order of unordered values."""
     task, container = spec.task, spec.task.container
@@ -383,7 +389,7 @@ def _plain_mount(mount: Mount) -> Mount:
     )
 
 
-def _nothing(path: str) -> bytes:
+def _no_such_file(path: str) -> bytes:
     raise FileNotFoundError(path)
 
 
@@ -401,7 +407,7 @@ def _image(spec: ServiceSpec) -> str:
         return image
 
 
-def _filled(raw: Mapping[str, Any]) -> dict[str, Any]:
+def _without_empty(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Drop the keys without a value."""
     return {key: value for key, value in raw.items() if value or (value is False and key == "init")}
 
@@ -442,13 +448,13 @@ def _deploy(spec: ServiceSpec) -> dict[str, Any]:
     raw = {
         "labels": _without(spec.labels, NAMESPACE, IMAGE),
         "endpoint_mode": _endpoint_mode(spec),
-        "resources": _filled(resources),
+        "resources": _without_empty(resources),
         "restart_policy": _restart(task),
-        "update_config": _change(spec.update),
-        "rollback_config": _change(spec.rollback),
-        "placement": _filled(placement),
+        "update_config": _update_section(spec.update),
+        "rollback_config": _update_section(spec.rollback),
+        "placement": _without_empty(placement),
     }
-    return {**_mode(spec), **_filled(raw)}
+    return {**_mode(spec), **_without_empty(raw)}
 
 
 def _mode(spec: ServiceSpec) -> dict[str, Any]:
@@ -470,7 +476,7 @@ def _endpoint_mode(spec: ServiceSpec) -> str:
 
 def _amounts(amounts: Any, **more: Any) -> dict[str, Any]:
     cpus = f"{amounts.nano_cpus / NANO:.9f}".rstrip("0").rstrip(".") if amounts.nano_cpus else ""
-    return _filled({"cpus": cpus, "memory": amounts.memory_bytes, **more})
+    return _without_empty({"cpus": cpus, "memory": amounts.memory_bytes, **more})
 
 
 def _restart(task: TaskSpec) -> dict[str, Any] | None:
@@ -479,10 +485,10 @@ def _restart(task: TaskSpec) -> dict[str, Any] | None:
     policy = task.restart
     delay = {} if policy.delay is None else {"delay": policy.delay}
     raw = {"max_attempts": policy.max_attempts, "window": policy.window}
-    return {"condition": str(policy.condition), **delay, **_filled(raw)}
+    return {"condition": str(policy.condition), **delay, **_without_empty(raw)}
 
 
-def _change(config: UpdateConfig | None) -> dict[str, Any] | None:
+def _update_section(config: UpdateConfig | None) -> dict[str, Any] | None:
     if config is None:
         return None
     raw = {key: value for key, value in attrs.asdict(config).items() if value is not None}

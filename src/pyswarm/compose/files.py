@@ -20,9 +20,9 @@ from pyswarm.compose.dotenv import parse_dotenv
 from pyswarm.compose.entry import Diagnostics, Entry
 from pyswarm.compose.envfiles import EnvFile, read_variables
 from pyswarm.compose.keys import IgnoredKey, Key, Keys, RejectedKey, merge_values
-from pyswarm.compose.mounts import Base, VolumeUse
+from pyswarm.compose.mounts import BaseDirectories, VolumeUse
 from pyswarm.compose.resources import undefined_error
-from pyswarm.compose.services import SERVICE, WRONG, ObjectUse
+from pyswarm.compose.services import HAS_MISTAKES, SERVICE, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
 from pyswarm.compose.variables import Variables
 from pyswarm.document import MappingNode, ScalarNode, read_documents
@@ -34,7 +34,7 @@ Read = Callable[[str], bytes]  # returns a file's content by its path, or raises
 
 NESTING_MAX = 30  # levels of ``extends`` and ``include``; real files have two or three
 SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
-SERVICE_KEYS: Keys = {**SERVICE, WRONG: IgnoredKey()}
+SERVICE_KEYS: Keys = {**SERVICE, HAS_MISTAKES: IgnoredKey()}
 
 _versions = re.compile(r"[23](?:\.[0-9]+)?")
 
@@ -83,7 +83,7 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
         raw = {} if one.is_null else one.attempt(lambda at: at.fields(SERVICE))
         found[key] = raw or {}
         if entry.notes.refusals > before:
-            found[key][WRONG] = True
+            found[key][HAS_MISTAKES] = True
     return found
 
 
@@ -96,10 +96,10 @@ def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]
 
 FILE: Keys = {
     "services": Key(_services, "what runs, by its name: see below", _merged_services, SERVICE),
-    "networks": resources.things(resources.NETWORK, "network"),
-    "volumes": resources.things(resources.VOLUME, "volume"),
-    "secrets": resources.things(resources.SECRET, "secret"),
-    "configs": resources.things(resources.CONFIG, "config"),
+    "networks": resources.resource_section(resources.NETWORK, "network"),
+    "volumes": resources.resource_section(resources.VOLUME, "volume"),
+    "secrets": resources.resource_section(resources.SECRET, "secret"),
+    "configs": resources.resource_section(resources.CONFIG, "config"),
     "version": Key(_version, "has no effect; must be 2.x or 3.x if present"),
     "name": IgnoredKey(),
     "include": Key(_includes, "other compose files whose objects are added", keys=INCLUDE),
@@ -111,20 +111,20 @@ REPLACING = ("!override", "!reset")
 """Compose's tags for a value that is not merged into that of an earlier file."""
 
 
-def clear(raw: dict[str, Any], node: MappingNode) -> None:
+def clear_replaced(raw: dict[str, Any], node: MappingNode) -> None:
     """Remove the earlier values that a later file replaces as a whole."""
     for key, value in node.items():
         if getattr(value, "tag", ""):
             raw.pop(key, None)
         elif isinstance(value, MappingNode) and isinstance(raw.get(key), dict):
-            clear(raw[key], value)
+            clear_replaced(raw[key], value)
 
 
 class ProjectFiles:
     """The merged values of one project's files, and the ``origins`` of services in them."""
 
     def __init__(
-        self, base: Base, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
+        self, base: BaseDirectories, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
     ) -> None:
         """``within`` lists the files and services through which this project was reached."""
         self.base = base
@@ -137,7 +137,7 @@ class ProjectFiles:
     @classmethod
     def of_project(
         cls,
-        base: Base,
+        base: BaseDirectories,
         notes: Diagnostics,
         read: Read,
         within: tuple[str, ...] = (),
@@ -174,16 +174,16 @@ class ProjectFiles:
         if raw is None:
             return
         for include in raw.pop("include", ()):
-            with include.entry.noted():
+            with include.entry.collecting_errors():
                 self._include(include, file)
         services, origins = raw.get("services", {}), {}
         for key in services:
-            with entry.at("services").at(key).noted():
+            with entry.at("services").at(key).collecting_errors():
                 services[key], origins[key] = self._service(key, services, entry, self._within)
             if key not in origins:
-                services[key], origins[key] = {WRONG: True}, (entry.at("services").at(key),)
+                services[key], origins[key] = {HAS_MISTAKES: True}, (entry.at("services").at(key),)
             self.origins[key] = (*self.origins.get(key, ()), *origins[key])
-        clear(self.raw, entry.value)
+        clear_replaced(self.raw, entry.value)
         self.raw = merge_values(FILE, self.raw, raw)
 
     def _parse(self, file: str, named_by: Entry | None) -> tuple[Entry, dict[str, Any] | None]:
@@ -249,29 +249,32 @@ class ProjectFiles:
         parent: ObjectUse | None = service.pop("extends", None)
         if parent is None:
             return service, (origin,)
-        within = _deeper(within, f"{key} in {root.file}", parent.entry)
+        within = _extend_chain(within, f"{key} in {root.file}", parent.entry)
         other = self
         if "file" in parent.raw:
             path = self.base.path(parent.raw["file"])
             other = ProjectFiles(
-                Base(posixpath.dirname(path), self.base.home), self.notes, self._read
+                BaseDirectories(posixpath.dirname(path), self.base.home), self.notes, self._read
             )
             root, raw = other._parse(path, parent.entry)
             if raw is None:
-                return {WRONG: True}, (origin,)
+                return {HAS_MISTAKES: True}, (origin,)
             services = raw.get("services", {})
         if parent.key not in services:
             raise undefined_error("service", parent.key, services, parent.entry)
         inherited, origins = other._service(parent.key, services, root, within)
-        inherited = _copied(_anchored(inherited, other.base))
-        clear(inherited, origin.value)
+        inherited = _copy_dicts(_resolve_relative(inherited, other.base))
+        clear_replaced(inherited, origin.value)
         return merge_values(SERVICE_KEYS, inherited, service), (*origins, origin)
 
     def _include(self, include: Include, file: str) -> None:
         """Add the objects of another project, whose paths and variables are its own."""
         paths = [self.base.path(path) for path in include.paths]
         folder = self.base.path(include.folder) if include.folder else posixpath.dirname(paths[0])
-        base, within = Base(folder, self.base.home), _deeper(self._within, file, include.entry)
+        base, within = (
+            BaseDirectories(folder, self.base.home),
+            _extend_chain(self._within, file, include.entry),
+        )
         if include.env_files:
             env: dict[str, str] = {}
             for path in map(self.base.path, include.env_files):
@@ -285,7 +288,7 @@ class ProjectFiles:
             other.add(path, include.entry)
         for kind in SECTIONS:
             for key, one in other.raw.get(kind, {}).items():
-                one = _anchored(one, base, other.notes.env)
+                one = _resolve_relative(one, base, other.notes.env)
                 known = self.raw.setdefault(kind, {}).setdefault(key, one)
                 if {**known, "entry": None} != {**one, "entry": None}:
                     problem = f"another file defines {kind}.{key} differently"
@@ -293,7 +296,7 @@ class ProjectFiles:
         self.origins = {**other.origins, **self.origins}
 
 
-def _deeper(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str, ...]:
+def _extend_chain(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str, ...]:
     """Return the chain of ``extends`` and ``include`` with one more step."""
     if step in within:
         raise entry.refuse(f"this is circular: {' → '.join((*within[within.index(step) :], step))}")
@@ -302,8 +305,8 @@ def _deeper(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str, ...]
     return (*within, step)
 
 
-def _anchored(
-    raw: Mapping[str, Any], base: Base, env: Mapping[str, str] = FrozenDict()
+def _resolve_relative(
+    raw: Mapping[str, Any], base: BaseDirectories, env: Mapping[str, str] = FrozenDict()
 ) -> dict[str, Any]:
     """Return an object of another file, without what depends on that file's folder and ``env``."""
     found = dict(raw)
@@ -326,6 +329,6 @@ def _anchored(
     return found
 
 
-def _copied(raw: dict[str, Any]) -> dict[str, Any]:
+def _copy_dicts(raw: dict[str, Any]) -> dict[str, Any]:
     """Return a copy of nested dicts, so that ``clear`` leaves the original alone."""
-    return {key: _copied(one) if isinstance(one, dict) else one for key, one in raw.items()}
+    return {key: _copy_dicts(one) if isinstance(one, dict) else one for key, one in raw.items()}

@@ -19,28 +19,29 @@ from pyswarm.model.limits import Limit
 Merge = Callable[[Any, Any], Any]
 
 
-def later(old: Any, new: Any) -> Any:
+def take_later(old: Any, new: Any) -> Any:
     """Return the later file's value."""
     return new
 
 
-def joined(old: tuple[Any, ...], new: tuple[Any, ...]) -> tuple[Any, ...]:
+def concatenate(old: tuple[Any, ...], new: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return both lists, joined."""
     return (*old, *new)
 
 
-def by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
+def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
     """Return the entries of both; for the same name, the later file's, if it has a value."""
     return {**old, **{key: one for key, one in new.items() if one is not None or key not in old}}
 
 
 @attrs.frozen
 class Key:
-    """A key with a meaning. ``means`` and the ``keys`` within it are for the documentation."""
+    """A key with a meaning. ``description`` and the ``keys`` within it are for the
+    documentation."""
 
     read: Callable[[Entry], Any]
-    means: str
-    merge: Merge = later
+    description: str
+    merge: Merge = take_later
     keys: Keys = FrozenDict()
     in_docker: bool = attrs.field(default=True, kw_only=True)
     """Whether ``docker stack deploy`` accepts the key."""
@@ -59,7 +60,7 @@ class Ignored:
 
     instead: str
     severity: Severity = Severity.NORMAL
-    merge: Merge = later
+    merge: Merge = take_later
 
     def __call__(self, entry: Entry) -> None:
         entry.warn(
@@ -72,7 +73,7 @@ class RejectedKey:
     """A key that cannot be ignored safely: an error that says what to write ``instead``."""
 
     instead: str
-    merge: Merge = later
+    merge: Merge = take_later
 
     def __call__(self, entry: Entry) -> None:
         raise entry.refuse("swarm mode does not support this", self.instead)
@@ -82,7 +83,7 @@ class RejectedKey:
 class IgnoredKey:
     """A key without a meaning for a swarm, ignored without a warning."""
 
-    merge: Merge = later
+    merge: Merge = take_later
 
     def __call__(self, entry: Entry) -> None:
         """Read nothing."""
@@ -99,6 +100,6 @@ def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[s
     return result
 
 
-def section(means: str, keys: Keys) -> Key:
+def section(description: str, keys: Keys) -> Key:
     """Return a key with ``keys`` of its own, merged one by one."""
-    return Key(lambda entry: entry.fields(keys), means, partial(merge_values, keys), keys)
+    return Key(lambda entry: entry.fields(keys), description, partial(merge_values, keys), keys)

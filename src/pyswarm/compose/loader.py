@@ -12,16 +12,16 @@ import attrs
 from pyswarm.compose import resources
 from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.files import FILE, ProjectFiles, Read
-from pyswarm.compose.mounts import Base
+from pyswarm.compose.mounts import BaseDirectories
 from pyswarm.compose.normalize import normalize, without_dropped_keys
-from pyswarm.compose.order import waits
+from pyswarm.compose.order import start_dependencies
 from pyswarm.compose.resources import SharedResource
-from pyswarm.compose.rules import Rules, refusals, wrong_constraints
-from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, WRONG
+from pyswarm.compose.rules import Rules, constraint_errors, refusals
+from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, PREDEFINED_NETWORKS
 from pyswarm.compose.specs import Origin, StackContext, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
 from pyswarm.compose.variables import Dialect
-from pyswarm.compose.writer import one_file
+from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import named, references
 from pyswarm.model.serializable import Json
@@ -58,18 +58,18 @@ def load_stack(
     """
     found = _read(files, env, read, folder, dialect, name)
     as_docker = _as_docker_reads(found)
-    normalize(found, _active(profiles, found))
+    normalize(found, _active_profiles(profiles, found))
     places = [one.details["at"] for one in found.notes.mistakes.values()]
     if any(not at or (at in FILE and at not in found.raw) for at in places):
         found.notes.check(files)  # a whole section is missing, which would cause more mistakes
-    stack = _assembled(name, found, tuple(files), require_contents)
+    stack = _assemble(name, found, tuple(files), require_contents)
     if rules is not None:
-        _apply(rules, stack, found)
+        _apply_rules(rules, stack, found)
     found.notes.check(files)
     if as_docker is None:
         return stack
-    normalize(as_docker, _active(profiles, found))
-    theirs = _assembled(name, as_docker, tuple(files), require_contents)
+    normalize(as_docker, _active_profiles(profiles, found))
+    theirs = _assemble(name, as_docker, tuple(files), require_contents)
     other = {key: spec for key, spec in theirs.services.items() if spec != stack.services[key]}
     return attrs.evolve(stack, docker_services=other)
 
@@ -84,19 +84,19 @@ def _as_docker_reads(found: ProjectFiles) -> ProjectFiles | None:
     return other
 
 
-def _active(profiles: Sequence[str] | None, found: ProjectFiles) -> Sequence[str]:
+def _active_profiles(profiles: Sequence[str] | None, found: ProjectFiles) -> Sequence[str]:
     if profiles is None:
         return [one.strip() for one in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
     return [profiles] if isinstance(profiles, str) else profiles
 
 
-def _apply(rules: Rules, stack: Stack, found: ProjectFiles) -> None:
+def _apply_rules(rules: Rules, stack: Stack, found: ProjectFiles) -> None:
     """Collect what ``rules`` refuse. A service with mistakes has no spec, only constraints."""
     origins = {key: Origin(entries) for key, entries in found.origins.items()}
     for key, raw in found.raw.get("services", {}).items():
         if f"{stack.name}_{key}" not in stack.services:
             texts = raw.get("deploy", {}).get("placement", {}).get("constraints", ())
-            for error in wrong_constraints(texts, origins[key], rules):
+            for error in constraint_errors(texts, origins[key], rules):
                 found.notes.mistake(error)
     full = {f"{stack.name}_{key}": origin for key, origin in origins.items()}
     for error in refusals(stack, rules, full):
@@ -118,9 +118,9 @@ def merge_files(
     :func:`load_stack`.
     """
     found = _read(files, env, read, folder, dialect)
-    normalize(found, _active(profiles, found))
+    normalize(found, _active_profiles(profiles, found))
     found.notes.check(files)
-    return one_file(found)
+    return merged_document(found)
 
 
 def _read(
@@ -135,14 +135,14 @@ def _read(
         raise InvalidArgument("a stack needs a file")
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
-    base = Base(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
+    base = BaseDirectories(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
     found = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:
         found.add(file)
     return found
 
 
-def _assembled(
+def _assemble(
     name: str, found: ProjectFiles, files: tuple[str, ...], require_contents: bool
 ) -> Stack:
     """Return the stack of all files; mistakes are collected."""
@@ -162,30 +162,33 @@ def _assembled(
         base=found.base,
         read=lambda path, entry: found.content(found.base.path(path), entry),
     )
-    order = waits(services)
+    order = start_dependencies(services)
     specs = {}
     for key in order:
         origin = Origin(found.origins[key])
-        if WRONG in services[key]:
+        if HAS_MISTAKES in services[key]:
             check_uses(key, services[key], origin, shared)
             continue
-        with origin.find().noted():
+        with origin.find().collecting_errors():
             specs[key] = spec_of(key, services[key], origin, shared)
     used = {one.target for spec in specs.values() for one in spec.task.networks}
-    networks = _made(one for one in shared.networks.values() if one.name in used)
-    secrets, configs = _made(shared.secrets.values()), _made(shared.configs.values())
+    networks = _objects_to_create(one for one in shared.networks.values() if one.name in used)
+    secrets, configs = (
+        _objects_to_create(shared.secrets.values()),
+        _objects_to_create(shared.configs.values()),
+    )
     full = {key: f"{name}_{key}" for key in services}
     places: dict[tuple[Kind, str], Entry] = {
-        **{("network", one): thing.entry for one, thing in networks.items()},
-        **{("secret", one): thing.entry for one, thing in secrets.items()},
-        **{("config", one): thing.entry for one, thing in configs.items()},
+        **{("network", one): resource.entry for one, resource in networks.items()},
+        **{("secret", one): resource.entry for one, resource in secrets.items()},
+        **{("config", one): resource.entry for one, resource in configs.items()},
         **{("service", full[key]): found.origins[key][0] for key in specs},
     }
     return Stack(
         name=name,
-        networks={one: resources.network_spec(thing) for one, thing in networks.items()},
-        secrets={one: resources.secret_spec(thing) for one, thing in secrets.items()},
-        configs={one: resources.config_spec(thing) for one, thing in configs.items()},
+        networks={one: resources.network_spec(resource) for one, resource in networks.items()},
+        secrets={one: resources.secret_spec(resource) for one, resource in secrets.items()},
+        configs={one: resources.config_spec(resource) for one, resource in configs.items()},
         services={full[key]: spec for key, spec in specs.items()},
         secret_data=_payloads(secrets, found, require_contents),
         config_data=_payloads(configs, found, require_contents),
@@ -201,7 +204,7 @@ def _assembled(
     )
 
 
-def _made(found: Iterable[SharedResource]) -> dict[str, SharedResource]:
+def _objects_to_create(found: Iterable[SharedResource]) -> dict[str, SharedResource]:
     """Return the objects to create, by full name."""
     return {one.name: one for one in found if not one.external}
 
@@ -218,10 +221,10 @@ def _external(specs: Iterable[ServiceSpec], shared: StackContext) -> Iterator[Ex
         ("config", shared.configs),
     )
     for kind, known in kinds:
-        for thing in known.values():
-            is_nodes_own = kind == "network" and thing.name in NODES_OWN
-            if thing.external and (kind, thing.name) in used and not is_nodes_own:
-                yield External(kind, thing.name, thing.entry)
+        for resource in known.values():
+            is_nodes_own = kind == "network" and resource.name in PREDEFINED_NETWORKS
+            if resource.external and (kind, resource.name) in used and not is_nodes_own:
+                yield External(kind, resource.name, resource.entry)
 
 
 def _payloads(
@@ -229,11 +232,11 @@ def _payloads(
 ) -> dict[str, bytes]:
     """Return the contents of secrets or configs, except those of drivers."""
     contents = {}
-    for name, thing in found.items():
-        with thing.entry.noted():
-            source = _source(thing)
+    for name, resource in found.items():
+        with resource.entry.collecting_errors():
+            source = _source(resource)
             try:
-                contents[name] = _payload(thing, source, files)
+                contents[name] = _payload(resource, source, files)
             except InvalidArgument as error:
                 if is_required:
                     raise
@@ -241,22 +244,22 @@ def _payloads(
     return {name: content for name, content in contents.items() if content is not None}
 
 
-def _source(thing: SharedResource) -> str:
+def _source(resource: SharedResource) -> str:
     """Return the one key that gives the content."""
-    sources = [source for source in SOURCES if source in thing.raw]
+    sources = [source for source in SOURCES if source in resource.raw]
     if len(sources) != 1:
         problem = (
             " and ".join(map(repr, sources)) + " contradict" if sources else "there is no 'file'"
         )
-        raise thing.entry.refuse(
+        raise resource.entry.refuse(
             problem, "give one of file, content, environment; or external: true"
         )
     return sources[0]
 
 
-def _payload(thing: SharedResource, source: str, files: ProjectFiles) -> bytes | None:
-    raw: Mapping[str, Any] = thing.raw
-    place = thing.at(source)
+def _payload(resource: SharedResource, source: str, files: ProjectFiles) -> bytes | None:
+    raw: Mapping[str, Any] = resource.raw
+    place = resource.at(source)
     match source:
         case "file":
             return files.content(files.base.path(raw["file"]), place)

@@ -17,7 +17,7 @@ import attrs
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, section
 from pyswarm.compose.resources import SharedResource, undefined_error
-from pyswarm.compose.values import flag, name, size, text, word
+from pyswarm.compose.values import flag, name, one_of, size, text
 from pyswarm.document import ScalarNode
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
@@ -44,8 +44,8 @@ def tmpfs_mode(entry: Entry) -> int:
         raise entry.wrong("a mode in octal, like 1777") from None
 
 
-LONG: Keys = {
-    "type": Key(word(*KINDS), "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
+LONG_SYNTAX: Keys = {
+    "type": Key(one_of(*KINDS), "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
     "source": Key(text, "a top-level volume, or a path on the node"),
     "target": Key(name, "the mount point in the task"),
     "read_only": Key(flag, "whether the mount is read-only"),
@@ -53,10 +53,12 @@ LONG: Keys = {
     "bind": section(
         "options for a `bind` mount",
         {
-            "propagation": Key(word(*PROPAGATIONS), "the propagation mode, as in mount(8)"),
+            "propagation": Key(one_of(*PROPAGATIONS), "the propagation mode, as in mount(8)"),
             "create_host_path": Key(flag, "whether to create a missing source", in_docker=False),
             "recursive": Key(
-                word(*RECURSIVE), "`enabled`, `disabled`, `writable` or `readonly`", in_docker=False
+                one_of(*RECURSIVE),
+                "`enabled`, `disabled`, `writable` or `readonly`",
+                in_docker=False,
             ),
             "selinux": Ignored("label the directory on the nodes"),
         },
@@ -80,7 +82,7 @@ LONG: Keys = {
 
 
 @attrs.frozen
-class Base:
+class BaseDirectories:
     """The directories that paths of a stack are relative to."""
 
     folder: str
@@ -111,9 +113,9 @@ class VolumeUse:
         return target
 
 
-def uses(entry: Entry) -> tuple[VolumeUse, ...]:
+def volume_uses(entry: Entry) -> tuple[VolumeUse, ...]:
     """Read the list under ``volumes`` of a service."""
-    found = [item.attempt(_use) for item in entry.entries()]
+    found = [item.attempt(_parse_use) for item in entry.entries()]
     return tuple(use for use in found if use is not None)
 
 
@@ -141,24 +143,24 @@ def _tmpfs(entry: Entry) -> VolumeUse:
     return VolumeUse(raw, entry)
 
 
-def merged_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
+def merge_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
     """Merge two lists by target; a later file's mount replaces an earlier one."""
     found = {use.target: use for use in (*old, *new)}
     return tuple(found[target] for target in sorted(found))
 
 
-def _use(entry: Entry) -> VolumeUse:
+def _parse_use(entry: Entry) -> VolumeUse:
     if entry.value.__class__ is ScalarNode:
-        return VolumeUse(_of_text(entry), entry)
-    raw = entry.fields(LONG)
+        return VolumeUse(_parse_short_syntax(entry), entry)
+    raw = entry.fields(LONG_SYNTAX)
     if "target" not in raw:
         raise entry.refuse("'target' is missing")
     return VolumeUse({"type": "volume", **raw}, entry)
 
 
-def _of_text(entry: Entry) -> dict[str, Any]:
+def _parse_short_syntax(entry: Entry) -> dict[str, Any]:
     spec = text(entry)
-    parts = _sections(spec)
+    parts = _split_at_colons(spec)
     if not all(parts) or len(parts) > 3:
         problem = "has too many colons" if all(parts) else "has nothing between two colons"
         raise entry.refuse(
@@ -180,7 +182,7 @@ def _of_text(entry: Entry) -> dict[str, Any]:
     return raw
 
 
-def _sections(spec: str) -> list[str]:
+def _split_at_colons(spec: str) -> list[str]:
     parts, place = [], 0
     while place <= len(spec):
         end = spec.find(":", place + 2 if _drive.match(spec, place) else place)
@@ -196,17 +198,17 @@ def is_path(source: str) -> bool:
 
 
 def mounts(
-    found: Iterable[VolumeUse], volumes: Mapping[str, SharedResource], base: Base
+    found: Iterable[VolumeUse], volumes: Mapping[str, SharedResource], base: BaseDirectories
 ) -> list[Mount]:
     """Return the mounts, with the options of the file's ``volumes``; mistakes are collected."""
     made = []
     for use in found:
-        with use.entry.noted():
+        with use.entry.collecting_errors():
             made.append(_mount(use, volumes, base))
     return made
 
 
-def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) -> Mount:
+def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: BaseDirectories) -> Mount:
     raw, kind = use.raw, MountType(use.raw["type"])
     for option in ("bind", "volume", "tmpfs"):
         if option in raw and raw["type"] != option:

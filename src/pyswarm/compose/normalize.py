@@ -13,7 +13,7 @@ from typing import Any
 from pyswarm.compose.entry import Severity
 from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
-from pyswarm.compose.services import DEFAULT_NETWORK, WRONG, ObjectUse
+from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, ObjectUse
 from pyswarm.compose.specs import Origin
 from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.model.parse import parse_cpus
@@ -38,19 +38,19 @@ CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 def normalize(found: ProjectFiles, profiles: Collection[str]) -> None:
     """Rewrite the services of ``found`` in place. Mistakes are collected."""
     services: dict[str, Service] = found.raw.get("services", {})
-    _select(services, profiles)
+    _select_profiles(services, profiles)
     for key, service in services.items():
-        if WRONG in service:
+        if HAS_MISTAKES in service:
             continue
         origin = Origin(found.origins[key])
-        with origin.find().noted():
+        with origin.find().collecting_errors():
             _resources(service, origin)
             _volumes_from(service, services, origin)
             _memory_mounts(service, origin)
             _network_mode(service, found.raw, origin)
     for service in services.values():
         _links(service, services)
-        _one_shots(service, services)
+        _make_dependencies_jobs(service, services)
     for key, service in services.items():
         _no_restart(service, Origin(found.origins[key]))
 
@@ -64,7 +64,7 @@ def without_dropped_keys(raw: Mapping[str, Any]) -> dict[str, Any]:
     return {**raw, "services": services}
 
 
-def _select(services: dict[str, Service], active: Collection[str]) -> None:
+def _select_profiles(services: dict[str, Service], active: Collection[str]) -> None:
     """Remove the services that have profiles, none of which is active."""
     inactive = {
         key: profiles
@@ -181,7 +181,7 @@ def _links(service: Service, services: Mapping[str, Service]) -> None:
                 networks[key] = ObjectUse(key, raw, networks[key].entry)
 
 
-def _one_shots(service: Service, services: Mapping[str, Service]) -> None:
+def _make_dependencies_jobs(service: Service, services: Mapping[str, Service]) -> None:
     """Turn the services whose completion this one waits for into jobs."""
     for name, use in service.get("depends_on", {}).items():
         other = services.get(name)

@@ -15,7 +15,9 @@ CONDITIONS: dict[str, Condition] = {
 }
 
 
-def waits(services: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Condition]]:
+def start_dependencies(
+    services: Mapping[str, Mapping[str, Any]],
+) -> dict[str, dict[str, Condition]]:
     """Return for each service those that it waits for, and until when. Each service comes after
     those.
 

@@ -26,7 +26,7 @@ def _port(entry: Entry) -> int:
     return entry.number(PORT_MAX)
 
 
-LONG: Keys = {
+LONG_SYNTAX: Keys = {
     "target": Key(_port, "the port that tasks listen on"),
     "published": Key(_port, "the published port; by default the swarm chooses one"),
     "protocol": Key(lambda entry: entry.word(*map(str, Protocol)), "`tcp`, `udp` or `sctp`"),
@@ -42,7 +42,7 @@ def ports(entry: Entry) -> tuple[PortConfig, ...]:
     PORTS.check_length(entry.value)
     items = entry.entries()
     check_port_count(_ranges(item) for item in items)
-    return tuple(dict.fromkeys(port for item in items for port in item.attempt(_one) or ()))
+    return tuple(dict.fromkeys(port for item in items for port in item.attempt(_parse_port) or ()))
 
 
 def _ranges(item: Entry) -> str:
@@ -51,7 +51,7 @@ def _ranges(item: Entry) -> str:
     return ":".join(filter(None, found.group("published", "target"))) if found else ""
 
 
-def merged_ports(old: tuple[PortConfig, ...], new: tuple[PortConfig, ...]) -> Any:
+def merge_ports(old: tuple[PortConfig, ...], new: tuple[PortConfig, ...]) -> Any:
     """Merge two lists by published port; a later file's port replaces an earlier one."""
     found = {_identity(port): port for port in (*old, *new)}
     return tuple(sorted(found.values(), key=lambda port: port.published_port))
@@ -61,10 +61,10 @@ def _identity(port: PortConfig) -> tuple[Any, ...]:
     return port.protocol, port.published_port, 0 if port.published_port else port.target_port
 
 
-def _one(entry: Entry) -> tuple[PortConfig, ...]:
+def _parse_port(entry: Entry) -> tuple[PortConfig, ...]:
     if entry.value.__class__ is ScalarNode:
-        return _of_text(entry)
-    raw = entry.fields(LONG)
+        return _parse_short_syntax(entry)
+    raw = entry.fields(LONG_SYNTAX)
     if "target" not in raw:
         raise entry.refuse("'target' is missing")
     if "host_ip" in raw:
@@ -79,7 +79,7 @@ def _one(entry: Entry) -> tuple[PortConfig, ...]:
     )
 
 
-def _of_text(entry: Entry) -> tuple[PortConfig, ...]:
+def _parse_short_syntax(entry: Entry) -> tuple[PortConfig, ...]:
     found = _short.fullmatch(text(entry).strip().lower())
     if found is None:
         raise entry.refuse(f"{text(entry)!r} is not a port", HINT)

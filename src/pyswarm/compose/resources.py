@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, by_name, merge_values, section
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, merge_by_name, merge_values, section
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.compose.values import flag, labels, name, text
 from pyswarm.document import ScalarNode
@@ -48,15 +48,15 @@ IPAM_CONFIG: Keys = {
     "gateway": Key(name, "its gateway"),
     "aux_addresses": Key(labels, "addresses that tasks do not get"),
 }
-NAMED: Keys = {
+COMMON_KEYS: Keys = {
     "name": Key(name, "the name in the swarm; the default is `STACK_KEY`"),
     "external": Key(_external, "`true` if it already exists in the swarm, under `name` or its key"),
-    "labels": Key(labels, "labels", by_name),
+    "labels": Key(labels, "labels", merge_by_name),
 }
 NETWORK: Keys = {
-    **NAMED,
+    **COMMON_KEYS,
     "driver": Key(text, f"the network driver; the default is `{DRIVER}`"),
-    "driver_opts": Key(labels, "driver options", by_name),
+    "driver_opts": Key(labels, "driver options", merge_by_name),
     "attachable": Key(flag, "whether standalone containers can attach"),
     "internal": Key(flag, "whether external access is blocked"),
     "enable_ipv6": Key(flag, "whether IPv6 is enabled"),
@@ -66,17 +66,17 @@ NETWORK: Keys = {
         {
             "driver": Key(text, "the IPAM driver"),
             "config": Key(_addresses, "the subnets"),
-            "options": Key(labels, "driver options", by_name),
+            "options": Key(labels, "driver options", merge_by_name),
         },
     ),
 }
 VOLUME: Keys = {
-    **NAMED,
+    **COMMON_KEYS,
     "driver": Key(text, "the volume driver"),
-    "driver_opts": Key(labels, "driver options", by_name),
+    "driver_opts": Key(labels, "driver options", merge_by_name),
 }
 PAYLOAD: Keys = {
-    **NAMED,
+    **COMMON_KEYS,
     "file": Key(name, "a file that holds the content"),
     "content": Key(text, "the content, inline"),
     "environment": Key(name, "an environment variable that holds the content"),
@@ -85,7 +85,7 @@ PAYLOAD: Keys = {
 SECRET: Keys = {
     **PAYLOAD,
     "driver": Key(name, "a driver that supplies the content"),
-    "driver_opts": Key(labels, "driver options", by_name),
+    "driver_opts": Key(labels, "driver options", merge_by_name),
 }
 CONFIG: Keys = PAYLOAD
 
@@ -105,7 +105,7 @@ class SharedResource:
         return self.entry.at(key) if key in (self.entry.value or ()) else self.entry
 
 
-def things(keys: Keys, kind: str) -> Key:
+def resource_section(keys: Keys, kind: str) -> Key:
     """Return a reader for all objects of a kind, by their names in the file."""
 
     def read_one(entry: Entry) -> dict[str, Any]:
@@ -134,13 +134,13 @@ def things(keys: Keys, kind: str) -> Key:
         for key, raw in new.items():
             before = old.get(key)
             is_other = before is None or bool(raw.get("external")) != bool(before.get("external"))
-            result[key] = raw if is_other else _merged(keys, before, raw)
+            result[key] = raw if is_other else _merge_resource(keys, before, raw)
         return result
 
     return Key(read, f"the {kind}s that services can refer to", merge, keys)
 
 
-def _merged(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:
+def _merge_resource(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:
     return merge_values({**keys, "entry": IgnoredKey()}, old, new)
 
 
@@ -161,13 +161,13 @@ def default_network(stack: str, entry: Entry) -> SharedResource:
     return SharedResource(f"{stack}_default", False, {NAMESPACE: stack}, {}, entry)
 
 
-def network_spec(thing: SharedResource) -> NetworkSpec:
+def network_spec(resource: SharedResource) -> NetworkSpec:
     """Return the spec of a network."""
-    raw = thing.raw
+    raw = resource.raw
     ipam = raw.get("ipam", {})
     return NetworkSpec(
-        name=thing.name,
-        labels=thing.labels,
+        name=resource.name,
+        labels=resource.labels,
         driver=raw.get("driver") or DRIVER,
         driver_options=raw.get("driver_opts", {}),
         ipv6=raw.get("enable_ipv6", False),
@@ -177,21 +177,21 @@ def network_spec(thing: SharedResource) -> NetworkSpec:
     )
 
 
-def secret_spec(thing: SharedResource) -> SecretSpec:
+def secret_spec(resource: SharedResource) -> SecretSpec:
     """Return the spec of a secret, without its content."""
-    driver = thing.raw.get("driver")
+    driver = resource.raw.get("driver")
     return SecretSpec(
-        name=thing.name,
-        labels=thing.labels,
-        templating=thing.raw.get("template_driver", ""),
-        driver=Driver(driver, thing.raw.get("driver_opts", {})) if driver else None,
+        name=resource.name,
+        labels=resource.labels,
+        templating=resource.raw.get("template_driver", ""),
+        driver=Driver(driver, resource.raw.get("driver_opts", {})) if driver else None,
     )
 
 
-def config_spec(thing: SharedResource) -> ConfigSpec:
+def config_spec(resource: SharedResource) -> ConfigSpec:
     """Return the spec of a config, without its content."""
-    templating = thing.raw.get("template_driver", "")
-    return ConfigSpec(name=thing.name, labels=thing.labels, templating=templating)
+    templating = resource.raw.get("template_driver", "")
+    return ConfigSpec(name=resource.name, labels=resource.labels, templating=templating)
 
 
 def undefined_error(kind: str, key: str, known: Mapping[str, Any], entry: Entry) -> InvalidArgument:

@@ -73,9 +73,9 @@ def refusals(
         if name not in origins:
             continue
         origin = origins[name]
-        yield from wrong_constraints(spec.task.placement.constraints, origin, rules)
+        yield from constraint_errors(spec.task.placement.constraints, origin, rules)
         for part, error in rules.service(spec):
-            yield _located(origin.find(*KEYS.get(part, ())), error)
+            yield _with_place(origin.find(*KEYS.get(part, ())), error)
         for port in spec.endpoint.ports if spec.endpoint is not None else ():
             if not port.published_port or port.publish_mode is not PublishMode.INGRESS:
                 continue
@@ -83,11 +83,11 @@ def refusals(
             if published.setdefault(key, name) != name:
                 problem = f"port {port.published_port} is published by {published[key]} already"
                 yield origin.find("ports").refuse(problem)
-    yield from _wrong_payloads(stack, "secret", stack.secrets, stack.secret_data, rules)
-    yield from _wrong_payloads(stack, "config", stack.configs, stack.config_data, rules)
+    yield from _payload_errors(stack, "secret", stack.secrets, stack.secret_data, rules)
+    yield from _payload_errors(stack, "config", stack.configs, stack.config_data, rules)
 
 
-def _wrong_payloads(
+def _payload_errors(
     stack: Stack, kind: Kind, specs: Mapping[str, Any], data: Mapping[str, bytes], rules: Rules
 ) -> Iterator[InvalidArgument]:
     for name, spec in specs.items():
@@ -96,10 +96,10 @@ def _wrong_payloads(
             rules.payload(kind, spec, data.get(name))
         except InvalidArgument as error:
             if place is not None:
-                yield _located(place, error)
+                yield _with_place(place, error)
 
 
-def wrong_constraints(
+def constraint_errors(
     texts: Iterable[str], origin: Origin, rules: Rules
 ) -> Iterator[InvalidArgument]:
     """Yield the errors of a service's malformed constraints."""
@@ -107,7 +107,7 @@ def wrong_constraints(
         try:
             rules.constraint(text)
         except InvalidArgument as error:
-            yield _located(_item(origin, text), error)
+            yield _with_place(_item(origin, text), error)
 
 
 def _item(origin: Origin, text: str) -> Entry:
@@ -120,7 +120,7 @@ def _item(origin: Origin, text: str) -> Entry:
     return origin.find(*CONSTRAINTS)
 
 
-def _located(place: Any, error: InvalidArgument) -> InvalidArgument:
+def _with_place(place: Any, error: InvalidArgument) -> InvalidArgument:
     """Return the error with its place, and with the hint's last line, which says what to do."""
     located: InvalidArgument = place.refuse(error.message, error.hint.rpartition("\n")[2])
     return located

@@ -17,13 +17,13 @@ from pyswarm.compose.keys import (
     Keys,
     Merge,
     RejectedKey,
-    by_name,
-    joined,
-    later,
+    concatenate,
+    merge_by_name,
     section,
+    take_later,
 )
-from pyswarm.compose.mounts import LONG as LONG_VOLUME, merged_uses, tmpfs_uses, uses
-from pyswarm.compose.ports import LONG as LONG_PORT, merged_ports, ports
+from pyswarm.compose.mounts import LONG_SYNTAX as LONG_VOLUME, merge_uses, tmpfs_uses, volume_uses
+from pyswarm.compose.ports import LONG_SYNTAX as LONG_PORT, merge_ports, ports
 from pyswarm.compose.security import security_options
 from pyswarm.compose.values import (
     command,
@@ -37,7 +37,7 @@ from pyswarm.compose.values import (
     size,
     text,
     texts,
-    whole,
+    whole_number,
 )
 from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
@@ -48,14 +48,14 @@ from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
 DEFAULT_NETWORK = "default"
-NODES_OWN = ("host", "bridge", "none", "default")
+PREDEFINED_NETWORKS = ("host", "bridge", "none", "default")
 """Networks that every node has, where tasks have no names."""
 
-WRONG = "x-wrong"
+HAS_MISTAKES = "x-wrong"
 """Marks a service with mistakes of its own, which may cause others."""
 
-NAMED = "services find each other by name"
-NODES = "configure it on the nodes"
+USE_NAMES_HINT = "services find each other by name"
+CONFIGURE_NODES_HINT = "configure it on the nodes"
 
 
 def _image(entry: Entry) -> str:
@@ -99,7 +99,7 @@ def hosts(entry: Entry) -> tuple[str, ...]:
     )
 
 
-def _score(entry: Entry) -> int:
+def _oom_score(entry: Entry) -> int:
     try:
         score = int(text(entry))
     except ValueError:
@@ -109,7 +109,7 @@ def _score(entry: Entry) -> int:
     return score
 
 
-def _test(entry: Entry) -> tuple[str, ...]:
+def _health_test(entry: Entry) -> tuple[str, ...]:
     if entry.value.__class__ is ScalarNode:
         return "CMD-SHELL", text(entry)
     test = texts(entry)
@@ -146,7 +146,7 @@ class ObjectUse:
 
 NETWORK_USE: Keys = {
     "aliases": Key(texts, "additional names for the service on that network"),
-    "driver_opts": Key(labels, "driver options", by_name),
+    "driver_opts": Key(labels, "driver options", merge_by_name),
     "ipv4_address": Ignored("addresses are assigned automatically; use service names"),
     "ipv6_address": Ignored("addresses are assigned automatically; use service names"),
     "link_local_ips": Ignored("addresses are assigned automatically"),
@@ -213,7 +213,9 @@ def _file_use(entry: Entry) -> dict[str, Any]:
     return raw
 
 
-def _merged_files(old: tuple[ObjectUse, ...], new: tuple[ObjectUse, ...]) -> tuple[ObjectUse, ...]:
+def _merge_file_uses(
+    old: tuple[ObjectUse, ...], new: tuple[ObjectUse, ...]
+) -> tuple[ObjectUse, ...]:
     """Merge two lists by name; a later file replaces all earlier uses of an object."""
     named = {use.key for use in new}
     return (*(use for use in old if use.key not in named), *new)
@@ -241,7 +243,7 @@ def depends_on(entry: Entry) -> dict[str, ObjectUse]:
 # -- the keys
 
 
-def _logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+def _merge_logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     """Merge logging options, if the driver is the same."""
     drivers = {raw["driver"] for raw in (old, new) if raw.get("driver")}
     if len(drivers) > 1:
@@ -250,19 +252,19 @@ def _logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
 
 
 HEALTHCHECK: Keys = {
-    "test": Key(_test, "a shell command, or a list that starts with `CMD`"),
+    "test": Key(_health_test, "a shell command, or a list that starts with `CMD`"),
     "interval": Key(seconds, "the time between checks"),
     "timeout": Key(seconds, "the time limit for a check"),
-    "retries": Key(whole, "consecutive failures before a task is unhealthy"),
+    "retries": Key(whole_number, "consecutive failures before a task is unhealthy"),
     "start_period": Key(seconds, "the initial period in which failures are ignored"),
     "start_interval": Key(seconds, "the time between checks in the start period"),
     "disable": Key(flag, "`true` disables the image's health check"),
 }
 LOGGING: Keys = {
     "driver": Key(text, "the log driver"),
-    "options": Key(labels, "driver options", by_name),
+    "options": Key(labels, "driver options", merge_by_name),
 }
-ACCOUNT: Keys = {
+CREDENTIAL_SPEC: Keys = {
     "config": Key(name, "a top-level config that holds it"),
     "file": Key(name, "a file on the nodes"),
     "registry": Key(name, "a Windows registry value on the nodes"),
@@ -295,9 +297,9 @@ def _size_or_unlimited(entry: Entry) -> int:
     return -1 if entry.value == "-1" else size(entry)
 
 
-def _compose_key(read: Callable[[Entry], Any], means: str, merge: Merge = later) -> Key:
+def _compose_key(read: Callable[[Entry], Any], description: str, merge: Merge = take_later) -> Key:
     """Return a key that ``docker stack deploy`` rejects."""
-    return Key(read, means, merge, in_docker=False)
+    return Key(read, description, merge, in_docker=False)
 
 
 def _unsupported_limits(*keys: str) -> Keys:
@@ -313,13 +315,13 @@ SERVICE: Keys = {
     "environment": Key(
         environment,
         "environment variables: a mapping or a `KEY=VALUE` list",
-        by_name,
+        merge_by_name,
         limit=VARIABLES,
     ),
     "env_file": Key(env_files, "files with more environment variables"),
     "working_dir": Key(text, "the working directory"),
     "user": Key(text, "the user and group to run as"),
-    "group_add": Key(texts, "supplementary groups", joined, in_docker=False),
+    "group_add": Key(texts, "supplementary groups", concatenate, in_docker=False),
     "hostname": Key(text, "the hostname of each task; can be a template"),
     "init": Key(flag, "whether to run an init process"),
     "tty": Key(flag, "whether to allocate a terminal"),
@@ -328,95 +330,103 @@ SERVICE: Keys = {
     "stop_signal": Key(text, "the signal that stops a task"),
     "stop_grace_period": Key(seconds, "the time between the stop signal and SIGKILL"),
     "healthcheck": section("the health check", HEALTHCHECK),
-    "labels": Key(labels, "container labels; see also `deploy.labels`", by_name, limit=LABELS),
-    "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merged_ports, LONG_PORT),
+    "labels": Key(
+        labels, "container labels; see also `deploy.labels`", merge_by_name, limit=LABELS
+    ),
+    "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merge_ports, LONG_PORT),
     "networks": Key(
         _networks,
         "the networks to attach; the default is `default`",
-        by_name,
+        merge_by_name,
         NETWORK_USE,
         limit=NETWORKS,
     ),
     "volumes": Key(
-        uses, "mounts: `data:/data:ro` or the long form", merged_uses, LONG_VOLUME, limit=MOUNTS
+        volume_uses,
+        "mounts: `data:/data:ro` or the long form",
+        merge_uses,
+        LONG_VOLUME,
+        limit=MOUNTS,
     ),
     "secrets": Key(
         _file_uses,
         "secrets to mount: names, or the long form",
-        _merged_files,
+        _merge_file_uses,
         FILE_USE,
         limit=FILES,
     ),
     "configs": Key(
         _file_uses,
         "configs to mount: names, or the long form",
-        _merged_files,
+        _merge_file_uses,
         FILE_USE,
         limit=FILES,
     ),
     "deploy": section("replication, placement and update settings", deploy.DEPLOY),
-    "depends_on": Key(depends_on, "services to wait for at the first start", by_name),
-    "logging": Key(lambda entry: entry.fields(LOGGING), "log settings", _logging, LOGGING),
-    "dns": Key(one_or_more, "DNS servers", joined),
-    "dns_search": Key(one_or_more, "DNS search domains", joined),
-    "extra_hosts": Key(hosts, "additional hosts entries: `NAME:IP`", joined),
-    "cap_add": Key(texts, "capabilities to add", joined),
-    "cap_drop": Key(texts, "capabilities to drop", joined),
-    "sysctls": Key(labels, "kernel parameters", by_name),
-    "ulimits": Key(_ulimits, "resource limits, such as `nofile`", by_name),
-    "oom_score_adj": Key(_score, "the OOM killer's bias, from -1000 (last) to 1000 (first)"),
+    "depends_on": Key(depends_on, "services to wait for at the first start", merge_by_name),
+    "logging": Key(lambda entry: entry.fields(LOGGING), "log settings", _merge_logging, LOGGING),
+    "dns": Key(one_or_more, "DNS servers", concatenate),
+    "dns_search": Key(one_or_more, "DNS search domains", concatenate),
+    "extra_hosts": Key(hosts, "additional hosts entries: `NAME:IP`", concatenate),
+    "cap_add": Key(texts, "capabilities to add", concatenate),
+    "cap_drop": Key(texts, "capabilities to drop", concatenate),
+    "sysctls": Key(labels, "kernel parameters", merge_by_name),
+    "ulimits": Key(_ulimits, "resource limits, such as `nofile`", merge_by_name),
+    "oom_score_adj": Key(_oom_score, "the OOM killer's bias, from -1000 (last) to 1000 (first)"),
     "isolation": Key(text, "the isolation technology on Windows"),
-    "credential_spec": section("the managed service account on Windows", ACCOUNT),
+    "credential_spec": section("the managed service account on Windows", CREDENTIAL_SPEC),
     "restart": Key(_restart, "used if `deploy.restart_policy` is not set"),
-    "extends": Key(_extends, "inherits the keys of another service", later, EXTENDS),
-    "profiles": Key(texts, "the service is deployed only if one of these is active", joined),
-    "scale": Key(whole, "the same as `deploy.replicas`"),
+    "extends": Key(_extends, "inherits the keys of another service", take_later, EXTENDS),
+    "profiles": Key(texts, "the service is deployed only if one of these is active", concatenate),
+    "scale": Key(whole_number, "the same as `deploy.replicas`"),
     "cpus": Key(cpus, "the same as `deploy.resources.limits.cpus`"),
     "cpu_quota": Key(limit, "the CPU limit, in microseconds per `cpu_period`"),
-    "cpu_period": Key(whole, "the period for `cpu_quota`; the default is 100000"),
+    "cpu_period": Key(whole_number, "the period for `cpu_quota`; the default is 100000"),
     "mem_limit": Key(size, "the same as `deploy.resources.limits.memory`"),
     "mem_reservation": Key(size, "the same as `deploy.resources.reservations.memory`"),
     "pids_limit": Key(limit, "the same as `deploy.resources.limits.pids`"),
     "memswap_limit": _compose_key(_size_or_unlimited, "the limit of memory plus swap, or -1"),
     "mem_swappiness": _compose_key(lambda entry: entry.number(100), "from 0 to 100"),
-    "tmpfs": Key(tmpfs_uses, "tmpfs mounts: `/run` or `/run:size=64m,mode=1777`", merged_uses),
+    "tmpfs": Key(tmpfs_uses, "tmpfs mounts: `/run` or `/run:size=64m,mode=1777`", merge_uses),
     "shm_size": Key(size, "the size of `/dev/shm`, which becomes a tmpfs mount"),
-    "volumes_from": Key(texts, "services whose named volumes and binds are mounted too", joined),
+    "volumes_from": Key(
+        texts, "services whose named volumes and binds are mounted too", concatenate
+    ),
     "volume_driver": _compose_key(name, "the driver of volumes that name none"),
-    "dns_opt": _compose_key(texts, "options for the resolver", joined),
+    "dns_opt": _compose_key(texts, "options for the resolver", concatenate),
     "network_mode": Key(text, "`host`, `none` or a network; `service:…` is rejected"),
-    "links": Key(_links, "`SERVICE:ALIAS` adds an alias on the shared networks", joined),
+    "links": Key(_links, "`SERVICE:ALIAS` adds an alias on the shared networks", concatenate),
     "security_opt": Key(
-        security_options, "`no-new-privileges`, `seccomp`, `apparmor` and `label`", joined
+        security_options, "`no-new-privileges`, `seccomp`, `apparmor` and `label`", concatenate
     ),
     "platform": _compose_key(_platform, "the platform that a node must have: `linux/arm64`"),
     "label_file": Key(env_files, "files with more labels, in the format of `env_file`"),
     "build": Ignored("build and push the image first"),
     "container_name": Ignored("tasks are named SERVICE.SLOT.ID", HARMLESS),
     "expose": Ignored("services on one network reach all of each other's ports", HARMLESS),
-    "external_links": Ignored(f"attach both to one network: {NAMED}"),
+    "external_links": Ignored(f"attach both to one network: {USE_NAMES_HINT}"),
     "privileged": Ignored("list the capabilities under cap_add", SERIOUS),
     "devices": Ignored("mount the devices under volumes"),
     "domainname": Ignored("include it in hostname"),
-    "mac_address": Ignored(NAMED),
+    "mac_address": Ignored(USE_NAMES_HINT),
     "pid": Ignored("each task has its own PID namespace"),
     "ipc": Ignored("each task has its own IPC namespace"),
     "uts": Ignored("each task has its own hostname"),
-    "userns_mode": Ignored(NODES, SERIOUS),
-    "cgroup_parent": Ignored(NODES),
-    "cgroup": Ignored(NODES),
-    "cgroupns_mode": Ignored(NODES),
+    "userns_mode": Ignored(CONFIGURE_NODES_HINT, SERIOUS),
+    "cgroup_parent": Ignored(CONFIGURE_NODES_HINT),
+    "cgroup": Ignored(CONFIGURE_NODES_HINT),
+    "cgroupns_mode": Ignored(CONFIGURE_NODES_HINT),
     "pull_policy": Ignored("nodes pull the images that they do not have", HARMLESS),
     "develop": IgnoredKey(),
     "annotations": Ignored("use labels"),
     "attach": IgnoredKey(),
-    "blkio_config": Ignored(NODES),
-    "device_cgroup_rules": Ignored(NODES),
+    "blkio_config": Ignored(CONFIGURE_NODES_HINT),
+    "device_cgroup_rules": Ignored(CONFIGURE_NODES_HINT),
     "gpus": Ignored("reserve them: deploy.resources.reservations.generic_resources"),
     "post_start": Ignored("run it from the image's entrypoint"),
     "pre_stop": Ignored("handle the stop signal in the image"),
-    "runtime": Ignored(NODES, SERIOUS),
-    "storage_opt": Ignored(NODES),
+    "runtime": Ignored(CONFIGURE_NODES_HINT, SERIOUS),
+    "storage_opt": Ignored(CONFIGURE_NODES_HINT),
     "oom_kill_disable": Ignored("see oom_score_adj"),
     **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
     **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),

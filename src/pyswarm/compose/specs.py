@@ -13,10 +13,10 @@ import attrs
 
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.mounts import Base, mounts
+from pyswarm.compose.mounts import BaseDirectories, mounts
 from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.security import privileges
-from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, ObjectUse
+from pyswarm.compose.services import DEFAULT_NETWORK, PREDEFINED_NETWORKS, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE
 from pyswarm.model.build import KEYWORDS, service_spec
 from pyswarm.model.images import ImageReference
@@ -80,7 +80,7 @@ class StackContext:
     volumes: Mapping[str, SharedResource]
     secrets: Mapping[str, SharedResource]
     configs: Mapping[str, SharedResource]
-    base: Base
+    base: BaseDirectories
     read: Callable[[str, Entry], bytes]
     """Returns the content of a file that a service names."""
 
@@ -113,7 +113,7 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         "hosts": raw.get("extra_hosts"),
         "cap_add": added,
         "cap_drop": dropped,
-        "restart": deploy.restart(wanted.get("restart_policy"), raw.get("restart")),
+        "restart": deploy.restart_policy(wanted.get("restart_policy"), raw.get("restart")),
         "healthcheck": _health(raw.get("healthcheck"), origin),
         "mounts": _mounts(raw, shared),
         "networks": _attachments(key, raw, shared, origin.find()),
@@ -147,7 +147,7 @@ def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackCo
 
 def _image(written: str, origin: Origin) -> str:
     """Return the image with its tag. An invalid one is collected as a mistake."""
-    with origin.find("image").noted():
+    with origin.find("image").collecting_errors():
         return str(ImageReference.parse(written).tagged)
     return written
 
@@ -177,10 +177,10 @@ def _as_sent(task: TaskSpec, wanted: Mapping[str, Any]) -> TaskSpec:
     if pids := task.resources.limits.pids:
         assert task.container is not None
         task = attrs.evolve(task, container=attrs.evolve(task.container, pids_limit=pids))
-    return attrs.evolve(task, given=_given(task, wanted))
+    return attrs.evolve(task, given=_empty_parts(task, wanted))
 
 
-def _given(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
+def _empty_parts(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names of empty parts that the docker CLI sends."""
     resources, found = wanted.get("resources", {}), []
     if "limits" in resources and task.resources.limits == NO_LIMITS:
@@ -209,7 +209,7 @@ def _attachments(
             use.entry.note(undefined_error("network", name, shared.networks, use.entry))
             continue
         target, raw = shared.networks[name].name, use.raw
-        own = () if target in NODES_OWN else (key,)
+        own = () if target in PREDEFINED_NETWORKS else (key,)
         found.append(
             NetworkAttachmentConfig(
                 target=target,

@@ -153,12 +153,12 @@ def flag(entry: Entry) -> bool:
     return entry.flag()
 
 
-def word(*words: str) -> Callable[[Entry], str | None]:
+def one_of(*words: str) -> Callable[[Entry], str | None]:
     """Read one of some words. An unset variable gives an empty text, which counts as missing."""
     return lambda entry: entry.word(*words) if entry.value != "" else None
 
 
-def whole(entry: Entry) -> int:
+def whole_number(entry: Entry) -> int:
     """Read a whole number from 0 on."""
     written = text(entry)
     if not entry.value.plain and _digits.fullmatch(written):  # 010 of a variable is ten
@@ -173,7 +173,7 @@ def whole(entry: Entry) -> int:
 
 def limit(entry: Entry) -> int:
     """Read a whole number from 0 on, or -1 for none."""
-    return -1 if entry.value == "-1" else whole(entry)
+    return -1 if entry.value == "-1" else whole_number(entry)
 
 
 def ratio(entry: Entry) -> float:

@@ -50,22 +50,22 @@ class Variables:
         self.env = env
         self._is_compose = dialect == "compose"
         self._unread = unread
-        self._missed: set[str] = set()
+        self._warned: set[str] = set()
         self._size = 0
 
     def is_set(self, name: str, warn: Warn) -> bool:
         """Return whether a variable is set, and warn if only the unused ``.env`` file sets it."""
-        if name not in self.env and name not in self._missed and name in self._unread():
-            self._missed.add(name)
+        if name not in self.env and name not in self._warned and name in self._unread():
+            self._warned.add(name)
             problem = f"variable {name} is set in .env, which docker stack deploy does not read"
             warn(problem, f"pass --env-file .env, or {USE_COMPOSE}")
         return name in self.env
 
     def substitute(self, text: str, warn: Warn) -> str:
         """Return ``text`` with its variables replaced. Errors contain names, never values."""
-        return self._all(text, 0, warn)
+        return self._substitute_all(text, 0, warn)
 
-    def _all(self, text: str, depth: int, warn: Warn) -> str:
+    def _substitute_all(self, text: str, depth: int, warn: Warn) -> str:
         """Replace all variables, but in a default (``depth`` > 0) only those in braces."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
@@ -73,13 +73,13 @@ class Variables:
             assert found is not None
             parts.append(text[done:at])
             if found["braced"]:
-                part, done = self._braced(text, found, depth, warn)
+                part, done = self._substitute_braced(text, found, depth, warn)
             elif depth and not self._is_compose:
                 part, done = "$", at + 1
             elif found["escaped"]:
                 part, done = "$", found.end()
             elif found["name"]:
-                part, done = self._plain(text, found, warn), found.end()
+                part, done = self._substitute_unbraced(text, found, warn), found.end()
             elif self._is_compose and not text.startswith("${", at):
                 part, done = "$", at + 1
             else:
@@ -92,20 +92,22 @@ class Variables:
                 raise InvalidArgument(f"the variables become more than {VALUES_MAX} characters")
         return "".join(parts) + text[done:]
 
-    def _plain(self, text: str, found: re.Match[str], warn: Warn) -> str:
+    def _substitute_unbraced(self, text: str, found: re.Match[str], warn: Warn) -> str:
         name = found["name"]
         if not self._is_compose and _dropped.match(text, found.end()):
             warn(f"the docker CLI drops what follows ${name} here", f"write ${{{name}}} for it too")
         return self._value(name, warn)
 
     def _value(self, name: str, warn: Warn) -> str:
-        if not self.is_set(name, warn) and name not in self._missed:
-            self._missed.add(name)
+        if not self.is_set(name, warn) and name not in self._warned:
+            self._warned.add(name)
             instead = f"set it, name a .env file with --env-file, or write ${{{name}:-}}"
             warn(f"variable {name} is not set, so an empty string is used", instead)
         return self.env.get(name, "")
 
-    def _braced(self, text: str, found: re.Match[str], depth: int, warn: Warn) -> tuple[str, int]:
+    def _substitute_braced(
+        self, text: str, found: re.Match[str], depth: int, warn: Warn
+    ) -> tuple[str, int]:
         """Return the value of ``${name…}``, and its end."""
         name, operator = found["braced"], _operator.match(text, found.end())
         if operator is None:
@@ -113,26 +115,26 @@ class Variables:
             raise InvalidArgument(f"${{{name} is followed by an unknown operator", hint=hint)
         if operator[0] == "}":
             return self._value(name, warn), operator.end()
-        end = self._end(text, name, operator.end())
+        end = self._closing_brace(text, name, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
         is_there = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
-            return self._inner(word, depth, warn) if is_there else "", end + 1
+            return self._substitute_default(word, depth, warn) if is_there else "", end + 1
         if is_there:
             return self.env[name], end + 1
         if sign == "?":
             why = f": {word}" if word else ""
             raise InvalidArgument(f"required variable {name} is missing a value{why}")
-        return self._inner(word, depth, warn), end + 1
+        return self._substitute_default(word, depth, warn), end + 1
 
-    def _inner(self, word: str, depth: int, warn: Warn) -> str:
+    def _substitute_default(self, word: str, depth: int, warn: Warn) -> str:
         if depth >= NESTING_MAX:
             raise InvalidArgument(f"defaults are nested more than {NESTING_MAX} deep")
         if not self._is_compose and _unbraced.search(word):
             warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
-        return self._all(word, depth + 1, warn)
+        return self._substitute_all(word, depth + 1, warn)
 
-    def _end(self, text: str, name: str, start: int) -> int:
+    def _closing_brace(self, text: str, name: str, start: int) -> int:
         """Return the end of the brace in ``${name``."""
         depth = 1
         for found in _inner.finditer(text, start):

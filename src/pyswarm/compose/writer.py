@@ -14,7 +14,7 @@ from pyswarm.compose.deploy import memory
 from pyswarm.compose.entry import OWN_PREFIX
 from pyswarm.compose.files import FILE, ProjectFiles
 from pyswarm.compose.keys import Key, Keys
-from pyswarm.compose.mounts import LONG, VolumeUse, tmpfs_mode
+from pyswarm.compose.mounts import LONG_SYNTAX, VolumeUse, tmpfs_mode
 from pyswarm.compose.security import SecurityOption
 from pyswarm.compose.services import SERVICE, ObjectUse, depends_on, hosts
 from pyswarm.compose.values import seconds
@@ -22,13 +22,13 @@ from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import IPAMConfig, PortConfig, Preference, RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
-THINGS = ("networks", "volumes", "secrets", "configs")
+RESOURCE_SECTIONS = ("networks", "volumes", "secrets", "configs")
 
 
-def one_file(found: ProjectFiles) -> dict[str, Any]:
+def merged_document(found: ProjectFiles) -> dict[str, Any]:
     """Return the merged files as plain data."""
     written: dict[str, Any] = {}
-    for kind in ("services", *THINGS):
+    for kind in ("services", *RESOURCE_SECTIONS):
         keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
         things = found.raw.get(kind, {})
         if things:
@@ -53,7 +53,7 @@ def _section(keys: Keys, raw: Mapping[str, Any], found: ProjectFiles) -> dict[st
 
 
 def _value(key: Key, value: Any, found: ProjectFiles) -> Any:
-    write = OF_READERS.get(key.read)
+    write = WRITERS_BY_READER.get(key.read)
     if write is not None:
         return write(value)
     if not isinstance(value, Mapping):
@@ -71,7 +71,7 @@ def _plain(value: Any, found: ProjectFiles) -> Any:
     if isinstance(value, Mapping):
         return {key: _plain(one, found) for key, one in value.items()}
     if isinstance(value, VolumeUse):
-        written = _section(LONG, value.raw, found)
+        written = _section(LONG_SYNTAX, value.raw, found)
         if value.raw["type"] == "bind" and "source" in written:
             written["source"] = _text(found.base.path(value.raw["source"]))
         return written
@@ -80,7 +80,7 @@ def _plain(value: Any, found: ProjectFiles) -> Any:
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, ObjectUse):
         return {key: _plain(one, found) for key, one in value.raw.items()} or None
-    write = FORMS.get(value.__class__)
+    write = WRITERS_BY_TYPE.get(value.__class__)
     return value if write is None else write(value)
 
 
@@ -124,14 +124,14 @@ def _is_conditional(use: ObjectUse) -> bool:
     return use.raw not in ({}, {"condition": "service_started"})
 
 
-OF_READERS: dict[Any, Callable[[Any], Any]] = {
+WRITERS_BY_READER: dict[Any, Callable[[Any], Any]] = {
     seconds: _duration,
     memory: str,  # as the docker CLI wants it
     tmpfs_mode: "{:o}".format,
     hosts: _hosts,
     depends_on: list,  # the only form that the docker CLI accepts
 }
-FORMS: dict[type, Callable[[Any], Any]] = {
+WRITERS_BY_TYPE: dict[type, Callable[[Any], Any]] = {
     PortConfig: _port,
     RestartPolicy: _restart,
     IPAMConfig: _addresses,

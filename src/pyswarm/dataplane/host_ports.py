@@ -69,29 +69,29 @@ class HostPorts:
 
     def __init__(self) -> None:
         self._random = Random()
-        self._given: dict[str, dict[str, str]] = {}
+        self._by_task: dict[str, dict[str, str]] = {}
         self._used: dict[int, None] = {}
 
     def env(self, task: Task) -> dict[str, str]:
         """Return the variables that tell a task where to listen, unless the service sets them."""
-        if task.id not in self._given:
+        if task.id not in self._by_task:
             ports = task.endpoint.ports if task.endpoint is not None else ()
             meshed = [one for one in ports if _is_forwarded(one)]
             env = {port_name(one): str(self._free_port(one.protocol)) for one in meshed}
-            self._given[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
+            self._by_task[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
         container = task.spec.container
         own = parse_environment(container.env) if container is not None else {}
-        return {name: one for name, one in self._given[task.id].items() if name not in own}
+        return {name: one for name, one in self._by_task[task.id].items() if name not in own}
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
         """Reserve the ports that an earlier node gave to a task with this environment."""
         given = {name: one for name, one in env.items() if name.startswith("PYSWARM_PORT_")}
         self._used |= {int(one): None for one in given.values() if one.isdecimal()}
-        self._given[task_id] = given | ({ADDRESS: env[ADDRESS]} if ADDRESS in env else {})
+        self._by_task[task_id] = given | ({ADDRESS: env[ADDRESS]} if ADDRESS in env else {})
 
     def forget(self, task_id: str) -> None:
         """Release the task's ports."""
-        for text in self._given.pop(task_id, {}).values():
+        for text in self._by_task.pop(task_id, {}).values():
             if text.isdecimal():
                 self._used.pop(int(text), None)
 
@@ -116,7 +116,7 @@ def free_port(protocol: str) -> int:
         return int(probe.getsockname()[1])
 
 
-def _unnumbered(task: TaskContext) -> list[PortConfig]:
+def _unnumbered_ports(task: TaskContext) -> list[PortConfig]:
     """Return the host-mode ports whose number is left to the node, unless the service sets their
     variable itself."""
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
@@ -132,36 +132,36 @@ def _unnumbered(task: TaskContext) -> list[PortConfig]:
 def on_host(task: TaskContext) -> TaskContext:
     """Return the task in its host's network, with a free port for each unnumbered host port."""
     task = task.on_host()
-    chosen = {port_name(one): str(free_port(str(one.protocol))) for one in _unnumbered(task)}
+    chosen = {port_name(one): str(free_port(str(one.protocol))) for one in _unnumbered_ports(task)}
     return attrs.evolve(task, env={**task.env, **chosen}) if chosen else task
 
 
 def chosen_ports(task: TaskContext) -> tuple[PortConfig, ...]:
     """Return the ports that :func:`on_host` has chosen."""
-    ports = _unnumbered(task) if task.attach is None else ()
+    ports = _unnumbered_ports(task) if task.attach is None else ()
     return tuple(attrs.evolve(p, published_port=int(task.env[port_name(p)])) for p in ports)
 
 
 def in_namespace(task: TaskContext) -> TaskContext:
     """Return the task with a network namespace of its own, where it may listen at all addresses."""
     variables = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
-    variables |= {port_name(one): str(one.target_port) for one in _unnumbered(task)}
+    variables |= {port_name(one): str(one.target_port) for one in _unnumbered_ports(task)}
     return attrs.evolve(
         task, env={**task.env, **variables, **task.names_env()}, host_env={}, names_env=dict
     )
 
 
-def reached_inside(
+def find_address_in_namespace(
     pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], address: str
 ) -> tuple[str, int] | None:
-    """Do the same as :func:`reached_at` for a task with a network namespace of its own, which its
-    host reaches at ``address``. A program that listens at the loopback address alone cannot be
-    reached there, which is the task's choice."""
-    found = reached_at(pids, task, wanted)
+    """Like :func:`find_address`, for a task with a network namespace of its own, which its host
+    reaches at ``address``. A program that listens only at the loopback address cannot be reached
+    there, which is the task's choice."""
+    found = find_address(pids, task, wanted)
     return (address, found[1]) if found is not None else None
 
 
-def reached_at(
+def find_address(
     pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], *, is_alone: bool = True
 ) -> tuple[str, int] | None:
     """Return where the processes ``pids`` of a task serve the target port ``wanted`` (with its
@@ -188,10 +188,10 @@ def reached_at(
         if address in hosts:
             return address, port
         if hosts and (is_alone or port == assigned):
-            return connectable(hosts[0]), port
+            return connect_address(hosts[0]), port
     return None
 
 
-def connectable(host: str) -> str:
+def connect_address(host: str) -> str:
     """Return an address to connect to for a listening one."""
     return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)

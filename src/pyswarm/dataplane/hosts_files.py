@@ -50,21 +50,22 @@ HOSTS, HOST = "PYSWARM_HOSTS", "PYSWARM_HOST_"
 
 DNS_PORT = 53
 
-INSIDE = "127.0.0.11"  # the DNS server in a task's own network namespace, as with Docker
+# The DNS server in a task's own network namespace, as with Docker.
+NAMESPACE_DNS_ADDRESS = "127.0.0.11"
 # the interval between two versions of the hosts files: a large update is many changes
-PAUSE_S = 0.1
+WRITE_INTERVAL_S = 0.1
 
 OWN_FILES_MAX = 16
 """A task with a host name needs a line that no other task has, and so a file of its own. Beyond
 this many, such tasks get the shared file, and their ``/etc/hosts`` leaves other names to DNS."""
 
 
-HOSTS_FIRST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+LOOPBACK_HOSTS = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 
 
 def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
     """Return ``/etc/hosts``: the loopback, the service's entries, the task's name."""
-    lines = [HOSTS_FIRST.rstrip("\n")]
+    lines = [LOOPBACK_HOSTS.rstrip("\n")]
     for entry in task.container.hosts:
         words = entry.split()
         if len(words) < 2 or "\n" in entry:
@@ -134,7 +135,7 @@ class HostsFiles:
         self._tables: dict[Asker, HostsTable] = {}
         self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
         self._files: dict[Asker, dict[str, _HostsFile]] = {}  # the second key is the head
-        self._of_task: dict[str, tuple[Asker, _HostsFile]] = {}
+        self._by_task: dict[str, tuple[Asker, _HostsFile]] = {}
         self._own: set[str] = set()  # the tasks that have a file to themselves
         self._stale: set[Asker] = set()
 
@@ -153,7 +154,7 @@ class HostsFiles:
         name = task.id if is_own else f"{task.id}.shared"
         file = self._files[asker].setdefault(head, _HostsFile(name, head, table))
         file.users += 1
-        self._of_task[task.id] = asker, file
+        self._by_task[task.id] = asker, file
         if is_own:
             self._own.add(task.id)
         try:
@@ -168,7 +169,7 @@ class HostsFiles:
 
     def remove(self, task_id: str) -> None:
         """Forget a task, and delete its file unless another task uses it."""
-        asker, file = self._of_task.pop(task_id)
+        asker, file = self._by_task.pop(task_id)
         self._own.discard(task_id)
         file.users -= 1
         if file.users:
@@ -203,8 +204,8 @@ class HostsFiles:
 
     def close(self) -> None:
         """Delete all files, unless surviving tasks need them."""
-        while self._of_task:
-            self._of_task.popitem()[1][1].close()
+        while self._by_task:
+            self._by_task.popitem()[1][1].close()
         self._directory.close()
 
 
@@ -214,7 +215,7 @@ def _variable(name: str) -> str:
 
 
 @attrs.define(eq=False)
-class _Given:
+class _TaskEntry:
     """The name services of one task."""
 
     task: TaskContext
@@ -231,7 +232,7 @@ class TaskNames:
     def __init__(self, view: NetworksView, state_dir: Path | None = None) -> None:
         self.names: Names = Names(view)
         self._server: NameServer | None = None
-        self._given: dict[str, _Given] = {}
+        self._entries: dict[str, _TaskEntry] = {}
         self._former: dict[str, Mapping[str, str]] = {}  # the environments of adopted tasks
         self._hosts = HostsFiles(self.names, state_dir)
         self._ports = PortWatcher()
@@ -269,7 +270,7 @@ class TaskNames:
             finally:
                 self._nursery = None
                 nursery.cancel_scope.cancel()
-                self._given.clear()
+                self._entries.clear()
                 self._hosts.close()
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
@@ -282,29 +283,29 @@ class TaskNames:
         address = self._address(task.task) if HAS_LOOPBACK_NETWORK else ""
         if self._nursery is None or not address:
             return {}
-        if task.id not in self._given:
-            given = self._make(task, Asker.of(task.task, on_loopback=True))
-            given.reports_ports = True
-            given.env[ADDRESS] = address
+        if task.id not in self._entries:
+            entry = self._add_entry(task, Asker.of(task.task, on_loopback=True))
+            entry.reports_ports = True
+            entry.env[ADDRESS] = address
             former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
             if virtual_clock() is not None:  # nothing can send a query in virtual time
-                given.env[DNS] = f"{address}:{DNS_PORT}"
+                entry.env[DNS] = f"{address}:{DNS_PORT}"
             elif sockets := open_dns_sockets(
                 address, int(former) if former.isdecimal() else DNS_PORT
             ):
                 host, port = sockets[0].getsockname()
-                given.env[DNS] = f"{host}:{port}"
+                entry.env[DNS] = f"{host}:{port}"
                 self.serve(task.id, sockets)
         return self._variables(task)
 
     def in_namespace(self, task: TaskContext, *, reports_ports: bool = False) -> Mapping[str, str]:
         """Return the variables for a task with a network namespace of its own. It is served at
-        :data:`INSIDE`, as soon as :meth:`serve` has the sockets. With ``reports_ports``, its ports
-        are reported to the swarm, and others reach it there."""
-        if task.id not in self._given:
-            given = self._make(task, Asker.of(task.task))
-            given.reports_ports = reports_ports
-            given.env |= {DNS: f"{INSIDE}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
+        :data:`NAMESPACE_DNS_ADDRESS`, as soon as :meth:`serve` has the sockets. With
+        ``reports_ports``, its ports are reported to the swarm, and others reach it there."""
+        if task.id not in self._entries:
+            entry = self._add_entry(task, Asker.of(task.task))
+            entry.reports_ports = reports_ports
+            entry.env |= {DNS: f"{NAMESPACE_DNS_ADDRESS}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
         return self._variables(task)
 
     def serve(
@@ -318,13 +319,13 @@ class TaskNames:
         """Answer the task at these sockets, bound for UDP or listening for TCP, until it is
         removed. The server closes them. ``forwarder`` replaces the task's own, which reaches
         DNS servers on the task's networks by ``open_inside``."""
-        given = self._given.get(task_id)
-        if given is None or self._nursery is None:
+        entry = self._entries.get(task_id)
+        if entry is None or self._nursery is None:
             for sock in sockets:
                 sock.close()
             return
-        forwarder = forwarder or _forwarder(given.task, open_inside)
-        self._nursery.start_soon(self._serve, given.serving, given.asker, sockets, forwarder)
+        forwarder = forwarder or _forwarder(entry.task, open_inside)
+        self._nursery.start_soon(self._serve, entry.serving, entry.asker, sockets, forwarder)
 
     def serve_asker(
         self, asker: Asker, sockets: Sequence[socket.socket], forwarder: Forwarder
@@ -338,23 +339,23 @@ class TaskNames:
                 sock.close()
         return scope
 
-    def begun(
+    def watch_ports(
         self, task_id: str, executor: object, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
         """Report to the swarm at which ports the task listens, if others reach it there."""
-        given = self._given.get(task_id)
-        if given is not None and given.reports_ports and self._nursery is not None:
-            shared = given.task.host_env if given.asker.on_loopback else {}
-            env = {**given.task.env, **shared, **given.env}
-            task = attrs.evolve(given.task, env=env)
+        entry = self._entries.get(task_id)
+        if entry is not None and entry.reports_ports and self._nursery is not None:
+            shared = entry.task.host_env if entry.asker.on_loopback else {}
+            env = {**entry.task.env, **shared, **entry.env}
+            task = attrs.evolve(entry.task, env=env)
             self._ports.add(executor, task, report)
 
     def forget(self, task_id: str) -> None:
         """Stop serving a removed task."""
         self._former.pop(task_id, None)
-        given = self._given.pop(task_id, None)
-        if given is not None:
-            given.serving.cancel()
+        entry = self._entries.pop(task_id, None)
+        if entry is not None:
+            entry.serving.cancel()
             self._ports.remove(task_id)
             self._hosts.remove(task_id)
 
@@ -363,7 +364,7 @@ class TaskNames:
     def _variables(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables, except those that the service sets itself."""
         own = parse_environment(task.container.env)
-        return {name: one for name, one in self._given[task.id].env.items() if name not in own}
+        return {name: one for name, one in self._entries[task.id].env.items() if name not in own}
 
     def _address(self, task: Task) -> str:
         """Return the loopback address for the task's first address on a network; "" if it has
@@ -376,12 +377,12 @@ class TaskNames:
                     return found
         return ""
 
-    def _make(self, task: TaskContext, asker: Asker) -> _Given:
+    def _add_entry(self, task: TaskContext, asker: Asker) -> _TaskEntry:
         is_set = HOSTS in parse_environment(task.container.env)  # then it is the user's file
         former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
-        given = _Given(task, asker, self._hosts.add(task, asker, former))
-        self._given[task.id] = given
-        return given
+        entry = _TaskEntry(task, asker, self._hosts.add(task, asker, former))
+        self._entries[task.id] = entry
+        return entry
 
     async def _serve(
         self,
@@ -399,7 +400,7 @@ class TaskNames:
             await self._changed.wait()
             self._changed = trio.Event()
             await self._hosts.write()
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(WRITE_INTERVAL_S)
 
 
 def open_dns_sockets(

@@ -31,7 +31,7 @@ TICK_S = 0.05  # the interval between a task's first two polls
 TICKS_MAX = 100  # the interval between two polls of a task that has run for a while
 FILTERED_MAX = 8  # for more addresses, one query for all sockets is cheaper than one for each
 EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients
-EVERYWHERE = ("0.0.0.0", "::")
+WILDCARD_ADDRESSES = ("0.0.0.0", "::")
 PROTOCOLS = (Protocol.TCP, Protocol.UDP)
 
 Socket = tuple[Protocol, str, int]  # a listening socket, with its address and port
@@ -46,7 +46,7 @@ async def port_failure(executor: Executor, task: Task) -> str:
     """Return why a failed program that shares its host's network could not use its port; "" if that
     was not the reason."""
     ports = task.endpoint.ports if task.endpoint is not None else ()
-    closed = next(filter(None, map(_closed, ports)), "")
+    closed = next(filter(None, map(_bind_error, ports)), "")
     return closed if closed and await could_not_bind(executor, task.id) else ""
 
 
@@ -59,7 +59,7 @@ async def could_not_bind(executor: Executor, task_id: str) -> bool:
     return False
 
 
-def _closed(port: PortConfig) -> str:
+def _bind_error(port: PortConfig) -> str:
     """Return why no program can now listen at a port on all addresses of this host; "" if one
     can."""
     if port.publish_mode is not PublishMode.INGRESS or port.protocol is Protocol.SCTP:
@@ -170,9 +170,9 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
     :data:`WIDE` if it listens at all addresses, and the mode ``ingress`` if it stands for a free
     port that the task was given."""
     found = {}
-    given = _given(task)
+    given = _assigned_ports(task)
     for protocol, host, port in sockets:
-        is_wide = host in EVERYWHERE
+        is_wide = host in WILDCARD_ADDRESSES
         is_own = is_wide or host == task.env.get(ADDRESS)
         if not is_own or f"{host}:{port}" == task.env.get(DNS):
             continue  # the DNS server is the node's
@@ -184,7 +184,7 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
     return tuple(sorted(found.values(), key=lambda one: (one.target_port, str(one.protocol))))
 
 
-def _given(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
+def _assigned_ports(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
     """Return the free ports that the task was given, and the target ports that they stand for."""
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
     targets = {(one.protocol, task.env.get(port_name(one), "")): one.target_port for one in ports}

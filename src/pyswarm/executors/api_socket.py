@@ -47,7 +47,7 @@ _offered: list[ApiSockets] = []
 
 
 @contextmanager
-def offering(sockets: ApiSockets) -> Iterator[None]:
+def offer_sockets(sockets: ApiSockets) -> Iterator[None]:
     """Give these sockets to the tasks that are prepared during the block."""
     _offered.append(sockets)
     try:
@@ -58,7 +58,7 @@ def offering(sockets: ApiSockets) -> Iterator[None]:
 
 async def with_api_socket(task: TaskContext) -> TaskContext:
     """Return the task with its mounts of Docker's socket redirected to the daemon's."""
-    mounts = await _redirected(task.container.mounts)
+    mounts = await _redirect_mounts(task.container.mounts)
     if mounts == task.container.mounts:
         return task
     return attrs.evolve(task, container=attrs.evolve(task.container, mounts=mounts))
@@ -70,11 +70,11 @@ async def mounts_own_socket(task: Task) -> bool:
     A mount refers to the socket's inode. So a task that an earlier process started keeps that
     process's dead socket, and can never reach the new one.
     """
-    mounts = await _redirected(task.spec.container.mounts if task.spec.container else ())
+    mounts = await _redirect_mounts(task.spec.container.mounts if task.spec.container else ())
     return any(one.type is MountType.BIND and _is_own_socket(one.source) for one in mounts)
 
 
-async def _redirected(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
+async def _redirect_mounts(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
     if mounts:
         await private_paths.wait_complete()  # a restarted node runs before its daemon listens
     if not _offered:

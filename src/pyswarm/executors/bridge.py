@@ -136,11 +136,11 @@ class ExecutorBridge:
         self._expand_file = expand_file
         self._fetch = fetch
         self._pending: dict[str, dict[Operation, _Pending]] = {}
-        self._adopted: dict[str, AdoptedTask] = {}  # those that are not restored yet
+        self._adopted: dict[str, AdoptedTask] = {}  # the adopted tasks that are not restored yet
         self._assigned = trio.Event()
-        self._prepared: set[str] = set()  # other tasks are from before a restart of the node
+        self._prepared: set[str] = set()  # any other task is from before a restart of the node
         self.health: HealthWatch = HealthWatch(executor, self._open_in_router)
-        self.lives: TaskTimesTable = TaskTimesTable(SystemClock())
+        self.task_times: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
         """Gives tasks ports to listen at; set if the node forwards published ports to them."""
         self.networks: NodeNetworks | None = None
@@ -185,38 +185,38 @@ class ExecutorBridge:
     def perform(self, effect: Perform) -> None:
         """Start an operation. One in progress is not started twice."""
         operation = effect.operation
-        under_way = self._pending.setdefault(effect.task.id, {})
-        if operation in under_way:
+        pending = self._pending.setdefault(effect.task.id, {})
+        if operation in pending:
             return
-        before = [under_way[op] for op in _CANCELS[operation] if op in under_way]
+        before = [pending[op] for op in _CANCELS[operation] if op in pending]
         for other in before:
             other.scope.cancel()
-        under_way[operation] = _Pending()
-        self._nursery.start_soon(self._run, effect, under_way, before)
+        pending[operation] = _Pending()
+        self._nursery.start_soon(self._run, effect, pending, before)
 
     async def _run(
-        self, effect: Perform, under_way: dict[Operation, _Pending], before: list[_Pending]
+        self, effect: Perform, pending: dict[Operation, _Pending], before: list[_Pending]
     ) -> None:
-        own = under_way[effect.operation]
+        own = pending[effect.operation]
         answer: OperationDone | None = None
         try:
             with own.scope:
                 for other in before:
                     await other.ended.wait()
-                answer = await self._do(effect)
+                answer = await self._complete(effect)
         finally:
-            del under_way[effect.operation]
-            if not under_way:
+            del pending[effect.operation]
+            if not pending:
                 self._pending.pop(effect.task.id, None)
             own.ended.set()
         if answer is not None:
-            self.lives.note(answer)
+            self.task_times.note(answer)
             self._post(answer)
 
-    async def _do(self, effect: Perform) -> OperationDone:
+    async def _complete(self, effect: Perform) -> OperationDone:
         task_id, operation = effect.task.id, effect.operation
         try:
-            result = await self._ask(effect)
+            result = await self._call_executor(effect)
         except SwarmError as error:
             return OperationDone(task_id, operation, error=error)
         except trio.TooSlowError as error:
@@ -228,24 +228,26 @@ class ExecutorBridge:
             return OperationDone(task_id, operation, error=TaskFailed(reason))
         return OperationDone(task_id, operation, result)
 
-    async def _ask(self, effect: Perform) -> Started | Exited | None:
+    async def _call_executor(self, effect: Perform) -> Started | Exited | None:
         if effect.task.spec.attachment is not None and self.attachments is not None:
             return await self.attachments.perform(effect)
         executor, task_id = self.executor, effect.task.id
         match effect.operation:
             case Operation.PREPARE:
-                context = await with_api_socket(self.context(await self._fetched(effect)))
-                await executor.prepare(await self._joining(with_context_file(context)))
+                context = await with_api_socket(self.context(await self._fetch_payloads(effect)))
+                await executor.prepare(
+                    await self._with_network_namespace(with_context_file(context))
+                )
                 self._prepared.add(task_id)
             case Operation.START:
                 await self._restore(effect)
                 if self.make_way is not None:
                     await self.make_way(effect.task)
                 report = partial(self._report_progress, task_id)
-                started = await self.health.start(effect.task, self.lives.begun, report)
+                started = await self.health.start(effect.task, self.task_times.note_started, report)
                 if self.names is not None:
-                    self.names.begun(task_id, executor, partial(self._listens, task_id))
-                if isinstance(started, Started) and (ports := self._published(effect.task)):
+                    self.names.watch_ports(task_id, executor, partial(self._report_ports, task_id))
+                if isinstance(started, Started) and (ports := self._publish_ports(effect.task)):
                     started = attrs.evolve(started, ports=(*started.ports, *ports))
                 if self.open_ports is not None:
                     await self.open_ports(effect.task)
@@ -262,7 +264,7 @@ class ExecutorBridge:
                         is_stopping=lambda: self._is_stopping(task_id),
                         report=lambda: self._post(TaskUnhealthy(task_id)),
                     )
-                exited = await self._explained(effect.task, exited)
+                exited = await self._explain_port_failure(effect.task, exited)
                 await self._detach(task_id)
                 return exited
             case Operation.SHUTDOWN:
@@ -328,10 +330,10 @@ class ExecutorBridge:
             await self._assigned.wait()
             self.context(effect).on_host()
         if names is not None:
-            names.begun(task.id, self.executor, partial(self._listens, task.id))
+            names.watch_ports(task.id, self.executor, partial(self._report_ports, task.id))
         return True
 
-    async def _explained(self, task: Task, exited: Exited) -> Exited:
+    async def _explain_port_failure(self, task: Task, exited: Exited) -> Exited:
         """Add the reason if a program has failed because it has no network of its own."""
         networks = self.networks
         if not exited.code or exited.reason or networks is None or networks.has(task.id):
@@ -349,11 +351,11 @@ class ExecutorBridge:
             return
         while not networks.has(effect.task.id) and await networks.is_for(effect.task):
             try:
-                context = await self._joining(self.context(effect))
+                context = await self._with_network_namespace(self.context(effect))
                 if context.attach is not None:
                     await executor.rejoin(context)
                     if effect.operation is Operation.WAIT:  # START publishes them itself
-                        self._published(effect.task)
+                        self._publish_ports(effect.task)
                 return
             except TemporaryFailure:
                 await trio.sleep(REJOIN_S)
@@ -361,7 +363,7 @@ class ExecutorBridge:
                 logger.warning("task %s has no networks any more: %s", effect.task.name, error)
                 return
 
-    def _published(self, task: Task) -> tuple[PortConfig, ...]:
+    def _publish_ports(self, task: Task) -> tuple[PortConfig, ...]:
         """Open the ports that a task with a network namespace publishes on this node alone."""
         if self.publish is None or self.networks is None or not self.networks.has(task.id):
             return ()
@@ -389,17 +391,18 @@ class ExecutorBridge:
             await self.executor.terminate(task.id)
 
     def _open_in_router(self, kind: int) -> socket.socket:
-        assert self.networks is not None  # only it gives tasks addresses in a router namespace
+        # Only this kind of network gives tasks addresses in a router namespace.
+        assert self.networks is not None
         return self.networks.open_socket(kind)
 
-    def _listens(self, task_id: str, ports: tuple[PortConfig, ...]) -> None:
+    def _report_ports(self, task_id: str, ports: tuple[PortConfig, ...]) -> None:
         self._post(TaskListens(task_id, ports))
 
     def _is_stopping(self, task_id: str) -> bool:
-        under_way = self._pending.get(task_id, {})
-        return Operation.SHUTDOWN in under_way or Operation.TERMINATE in under_way
+        pending = self._pending.get(task_id, {})
+        return Operation.SHUTDOWN in pending or Operation.TERMINATE in pending
 
-    async def _fetched(self, effect: Perform) -> Perform:
+    async def _fetch_payloads(self, effect: Perform) -> Perform:
         """Return the payloads, with those that drivers supply fetched now."""
         fetch = self._fetch
         if fetch is None or not any(isinstance(one.payload, Driven) for one in effect.files):
@@ -418,8 +421,8 @@ class ExecutorBridge:
             task = self._expand_task(task, effect.description)
         hostname, platform = effect.description.hostname, effect.description.platform
         sources = [source for source in effect.files if source.kind != "registry"]
-        plain = {source.path: self._file(source) for source in sources}
-        auth = [self._opened(one).decode() for one in effect.files if one.kind == "registry"]
+        plain = {source.path: self._task_file(source) for source in sources}
+        auth = [self._open_payload(one).decode() for one in effect.files if one.kind == "registry"]
         context = task_context(task, hostname=hostname, files=plain, platform=platform)
         context = attrs.evolve(context, progress=partial(self._report_progress, task.id))
         if auth:
@@ -431,14 +434,15 @@ class ExecutorBridge:
         if self._expand_file is None or not any(s.templating for s in sources):
             return context
         expanded: Mapping[str, TaskFile] = {
-            source.path: self._expanded(source, plain[source.path], context) for source in sources
+            source.path: self._expand_template(source, plain[source.path], context)
+            for source in sources
         }
         return attrs.evolve(context, files=expanded)
 
     def _report_progress(self, task_id: str, message: str) -> None:
         self._post(TaskProgress(task_id, message))
 
-    async def _joining(self, context: TaskContext) -> TaskContext:
+    async def _with_network_namespace(self, context: TaskContext) -> TaskContext:
         """Return the context, with a network namespace if the task gets one of its own."""
         networks, names = self.networks, self.names
         if networks is None or names is None:
@@ -466,19 +470,21 @@ class ExecutorBridge:
         names_env = partial(names.in_namespace, context, reports_ports=networks.space is not None)
         return attrs.evolve(context, attach=attach, names_env=names_env)
 
-    def _opened(self, source: FileSource) -> bytes:
+    def _open_payload(self, source: FileSource) -> bytes:
         if isinstance(source.payload, Plain):
             return source.payload.data
         if self._unseal is not None and isinstance(source.payload, Sealed):
             return self._unseal(source.payload)
         raise TaskRejected(f"{source.kind} {source.name} reached this node still encrypted")
 
-    def _file(self, source: FileSource) -> TaskFile:
-        data = self._opened(source)
+    def _task_file(self, source: FileSource) -> TaskFile:
+        data = self._open_payload(source)
         kind: Literal["secret", "config"] = "secret" if source.kind == "secret" else "config"
         return TaskFile(kind, source.name, source.path, data, source.uid, source.gid, source.mode)
 
-    def _expanded(self, source: FileSource, file: TaskFile, context: TaskContext) -> TaskFile:
+    def _expand_template(
+        self, source: FileSource, file: TaskFile, context: TaskContext
+    ) -> TaskFile:
         if not source.templating or self._expand_file is None:
             return file
         data = self._expand_file(source, file.data, context)

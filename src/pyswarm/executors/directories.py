@@ -143,7 +143,7 @@ class Directories:
         make_directory(task / "logs")
         work = task / "work"
         make_directory(work)
-        _give(work, user)
+        _chown(work, user)
         return work
 
     def write_files(self, task_id: str, files: Iterable[TaskFile], user: User) -> dict[str, str]:
@@ -155,7 +155,7 @@ class Directories:
             path = top / relative(file)
             for directory in reversed([p for p in path.parents if p.is_relative_to(top)]):
                 make_directory(directory, 0o755)
-                _give(directory, user)
+                _chown(directory, user)
             path.unlink(missing_ok=True)
             fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             with os.fdopen(fd, "wb") as out:
@@ -186,7 +186,7 @@ class Directories:
     def avoid_shared_memory(self) -> None:
         """Keep secrets outside ``/dev/shm`` if there is another tmpfs. Landlock can hide them there
         only by denying all new files in it, which breaks POSIX semaphores."""
-        self._places = [*_private_places(), MEMORY_PLACE]
+        self._places = [*_tmpfs_candidates(), MEMORY_PLACE]
 
     def secret_roots(self) -> list[Path]:
         """Return the directories with the secrets of this node and of others in the same place."""
@@ -258,17 +258,17 @@ class Directories:
                 self.root,
             )
         make_directory(path)
-        _give(path, user)
+        _chown(path, user)
         return path
 
 
 def sweep_host() -> None:
     """Remove the temporary directories that no node and no surviving task needs."""
-    for place in (MEMORY_PLACE, temporary_place(), *_private_places()):
+    for place in (MEMORY_PLACE, temporary_place(), *_tmpfs_candidates()):
         sweep(place)
 
 
-def _private_places() -> list[Path]:
+def _tmpfs_candidates() -> list[Path]:
     """Return directories that are often a tmpfs, and in which tasks rarely create files. Root in a
     container has only ``/dev``."""
     return [Path(f"/run/user/{os.geteuid()}"), *([Path("/dev")] if os.geteuid() == 0 else [])]
@@ -321,6 +321,6 @@ def _remove(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def _give(path: Path, user: User) -> None:
+def _chown(path: Path, user: User) -> None:
     if user.uid >= 0:
         os.chown(path, user.uid, user.gid)

@@ -173,7 +173,7 @@ UNKNOWN_MOUNTS = (MountType.NPIPE, MountType.CLUSTER, MountType.IMAGE)
 NEEDS_ROOT = "tasks of this node have no namespaces of their own, since it does not run as root"
 
 
-def refuse(
+def reject_unsupported(
     container: ContainerSpec, table: Mapping[str, Support], *, confined: bool = True
 ) -> None:
     """Raise :class:`TaskRejected` for the first requested field that is unavailable.
@@ -184,18 +184,18 @@ def refuse(
         if entry.startswith("="):
             raise TaskRejected(f"invalid environment variable: {entry}")
     for name, how in table.items():
-        if how is Support.REJECTED and _is_asked(container, name):
+        if how is Support.REJECTED and _is_requested(container, name):
             raise TaskRejected(f"{name} is not supported by this node's executor")
-        if how is Support.AS_ROOT and not confined and _is_asked(container, name):
+        if how is Support.AS_ROOT and not confined and _is_requested(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 
 
-def _is_asked(container: ContainerSpec, name: str) -> bool:
+def _is_requested(container: ContainerSpec, name: str) -> bool:
     harmless = HARMLESS.get(name, ())
-    return any(value not in harmless for value in _asked(container, name.split(".")))
+    return any(value not in harmless for value in _requested_values(container, name.split(".")))
 
 
-def _asked(value: Any, path: list[str]) -> Iterator[object]:
+def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     """Yield the values at ``path``, one for each mount, that differ from the default."""
     if path[0] == "resources" or value is None:
         return
@@ -206,4 +206,4 @@ def _asked(value: Any, path: list[str]) -> Iterator[object]:
             yield found
         return
     for one in found if isinstance(found, tuple) else (found,):
-        yield from _asked(one, path[1:])
+        yield from _requested_values(one, path[1:])

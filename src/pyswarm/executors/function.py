@@ -46,9 +46,9 @@ from pyswarm.agent.executor import (
     Usage,
 )
 from pyswarm.agent.health import healthcheck_of
-from pyswarm.dataplane.host_ports import chosen_ports, on_host, reached_at
+from pyswarm.dataplane.host_ports import chosen_ports, find_address, on_host
 from pyswarm.errors import Unimplemented
-from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
+from pyswarm.executors.field_support import FUNCTIONS, Support, reject_unsupported
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
 from pyswarm.exports import exported_by
@@ -150,7 +150,7 @@ class _Run:
     function: TaskFunction
     log: TaskLog
     ended: trio.Event
-    news: trio.Event
+    changed: trio.Event
     stopping: threading.Event
     began: trio.Event = attrs.field(factory=trio.Event)
     exited: Exited | None = None
@@ -193,7 +193,8 @@ class CallableExecutor(Recreatable):
         if type(self).__init__ is not CallableExecutor.__init__:
             return super()._constructor_arguments()
         _, keywords = super()._constructor_arguments()
-        return (), {**keywords, "images": self._images, "checks": self._checks}  # with later ones
+        # Including functions registered later.
+        return (), {**keywords, "images": self._images, "checks": self._checks}
 
     def register(self, image: str, function: TaskFunction) -> None:
         """Add a function, or replace one for later tasks."""
@@ -232,8 +233,8 @@ class CallableExecutor(Recreatable):
             raise TaskFailed("the executor was closed")
         if task.id not in self._runs:
             function = find_image(self._images, task.container.image)
-            refuse(task.container, FUNCTIONS)
-            self._check(task)
+            reject_unsupported(task.container, FUNCTIONS)
+            self._health_check_of(task)
             log, stopping = TaskLog(kept_output_bytes(task.task.service_labels)), threading.Event()
             wait_stop = stopping.wait if simulated_clock() is None else _refuse_to_block
             context = attrs.evolve(on_host(task), log=log.write, wait_stop=wait_stop)
@@ -265,7 +266,7 @@ class CallableExecutor(Recreatable):
     async def probe(self, task_id: str, /) -> int:
         """Call the function that the task's health check names, in the functions' loop."""
         run = self._get(task_id)
-        check = self._check(run.context)
+        check = self._health_check_of(run.context)
         if check is None or not run.started or run.ended.is_set() or self._runner is None:
             await trio.lowlevel.checkpoint()
             return 1
@@ -304,9 +305,9 @@ class CallableExecutor(Recreatable):
             if follow:
                 await run.began.wait()
             while follow and run.started:
-                if run.news.is_set():
-                    run.news = trio.Event()
-                ended, news = run.ended.is_set(), run.news
+                if run.changed.is_set():
+                    run.changed = trio.Event()
+                ended, news = run.ended.is_set(), run.changed
                 lines, position = run.log.read(position)
                 for line in lines:
                     yield line
@@ -326,7 +327,7 @@ class CallableExecutor(Recreatable):
         if not run.started or run.ended.is_set():
             return None
         wanted = (port, protocol)
-        find = partial(reached_at, (os.getpid(),), run.context, wanted, is_alone=False)
+        find = partial(find_address, (os.getpid(),), run.context, wanted, is_alone=False)
         return await trio.to_thread.run_sync(find)
 
     async def stats(self, task_id: str, /) -> Usage:
@@ -356,7 +357,7 @@ class CallableExecutor(Recreatable):
 
     def kill(self) -> None:
         """Cancel every task at once, without waiting, as when a node is killed."""
-        for run in self._live():
+        for run in self._running():
             assert self._runner is not None
             self._runner.stop(run)
 
@@ -368,7 +369,7 @@ class CallableExecutor(Recreatable):
 
     # -- inside
 
-    def _live(self) -> Iterator[_Run]:
+    def _running(self) -> Iterator[_Run]:
         return (run for run in self._runs.values() if run.started and not run.ended.is_set())
 
     def _get(self, task_id: str) -> _Run:
@@ -377,7 +378,7 @@ class CallableExecutor(Recreatable):
             raise TaskGone(f"No such container: {task_id}")
         return run
 
-    def _check(self, task: TaskContext) -> TaskFunction | None:
+    def _health_check_of(self, task: TaskContext) -> TaskFunction | None:
         """Return the task's health check. Raises :class:`TaskRejected`."""
         check = healthcheck_of(task.container)
         if check is None:
@@ -403,7 +404,7 @@ class CallableExecutor(Recreatable):
             run.log.write("the task did not stop in time and was abandoned", "stderr")
             run.exited = Exited(137, "given up")
             run.ended.set()
-            run.news.set()
+            run.changed.set()
 
 
 GIVE_UP_SECONDS_MIN = 0.25
@@ -418,7 +419,8 @@ class _Runner:
     def __init__(self, own_thread: bool) -> None:
         self._host = trio_loop()
         self._thread: LoopThread | None = None
-        self._calls: dict[trio.Event, Callable[[], None]] = {}  # the end of each, and its cancel
+        # For each call, the event of its end and the function that cancels it.
+        self._calls: dict[trio.Event, Callable[[], None]] = {}
         application = user_loop()
         self._async_loop: Loop
         if isinstance(application, AsyncioLoop):
@@ -439,7 +441,7 @@ class _Runner:
         async def work(function: _AsyncFunction) -> None:
             exits.append(await call(run.context, function, run.log))
 
-        run.log.on_append = lambda: self._host.soon(run.news.set)
+        run.log.on_append = lambda: self._host.soon(run.changed.set)
         run.cancel = self._spawn(work, run.function, lambda: finish(run, exits[-1]))
 
     def stop(self, run: _Run) -> None:
@@ -453,7 +455,7 @@ class _Runner:
         answered, codes = trio.Event(), [1]
 
         async def work(function: _AsyncFunction) -> None:
-            codes.append(await verdict(run, function))
+            codes.append(await health_exit_code(run, function))
 
         cancel = self._spawn(work, check, answered.set)
         try:
@@ -516,7 +518,7 @@ def finish(run: _Run, exited: Exited) -> None:
     if run.exited is None:
         run.exited = exited
     run.ended.set()
-    run.news.set()
+    run.changed.set()
 
 
 async def call(context: TaskContext, function: _AsyncFunction, log: TaskLog) -> Exited:
@@ -532,7 +534,7 @@ async def call(context: TaskContext, function: _AsyncFunction, log: TaskLog) -> 
     return Exited(result & 0xFF if isinstance(result, int) and result is not True else 0)
 
 
-async def verdict(run: _Run, check: _AsyncFunction) -> int:
+async def health_exit_code(run: _Run, check: _AsyncFunction) -> int:
     """Turn a health check's answer into an exit code: 0 is healthy."""
     run.probe_output = ""
     try:

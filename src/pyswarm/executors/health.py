@@ -37,13 +37,13 @@ from pyswarm.model.specs import Healthcheck
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
-NO_ANSWER = 124  # the exit code of a probe that timed out, as in timeout(1)
+TIMEOUT_EXIT_CODE = 124  # the exit code of a probe that timed out, as in timeout(1)
 
-PAUSE_S = 1.0
+NOTE_INTERVAL_S = 1.0
 """The least time between two notes on a starting task: each is a write to the swarm's log."""
 
 
-def ended_for(health: Health) -> Exited:
+def unhealthy_exit(health: Health) -> Exited:
     """Return the exit status of a task that was stopped because it was unhealthy."""
     return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, health.note)
 
@@ -54,39 +54,39 @@ class HealthWatch:
     def __init__(self, executor: Executor, open_in_router: OpenSocket | None = None) -> None:
         self._executor = executor
         self._network_probes = NetworkProbes(executor, open_in_router)
-        self._known: dict[str, Health] = {}
+        self._health: dict[str, Health] = {}
         # A protocol is slow to check, so this is not done for each task.
         self._can_probe = isinstance(executor, Prober)
         self._images = executor if isinstance(executor, HasImageChecks) else None
 
     def of(self, task_id: str) -> Health | None:
         """Return the health of a watched task."""
-        return self._known.get(task_id)
+        return self._health.get(task_id)
 
     def forget(self, task_id: str) -> None:
         """Forget a removed task."""
-        self._known.pop(task_id, None)
+        self._health.pop(task_id, None)
         self._network_probes.forget(task_id)
 
     async def start(
         self,
         task: Task,
-        begun: Callable[[str], None] = lambda task_id: None,
+        on_start: Callable[[str], None] = lambda task_id: None,
         report: Callable[[str], None] = lambda note: None,
     ) -> Started | Exited:
         """Start the task and wait until it is healthy, or return how it ended.
 
-        ``begun`` is called as soon as the task runs, ``report`` with a note after failed probes.
+        ``on_start`` is called as soon as the task runs, ``report`` with a note after failed probes.
         """
         started = await self._executor.start(task.id)
-        begun(task.id)
-        health = self._begin(task, healthy=False)
+        on_start(task.id)
+        health = self._track(task, healthy=False)
         if health is None:
             return started
-        ended = await self._until_decided(task.id, health, report)
+        ended = await self._probe_until_decided(task.id, health, report)
         if health.state is HealthState.UNHEALTHY:
-            await self._end(task.id)
-            return ended_for(health)
+            await self._shut_down(task.id)
+            return unhealthy_exit(health)
         return ended if ended is not None and ended.code else started
 
     async def wait(
@@ -95,7 +95,7 @@ class HealthWatch:
         """Wait for the task's end. ``report`` is called as soon as it is unhealthy, before it is
         shut down. While it ``is_stopping``, it is not probed.
         """
-        health = self._known.get(task.id) or self._begin(task, healthy=True)
+        health = self._health.get(task.id) or self._track(task, healthy=True)
         if health is None:
             return await self._executor.wait(task.id)
         with plain_errors():
@@ -105,7 +105,7 @@ class HealthWatch:
                 nursery.cancel_scope.cancel()
         self.forget(task.id)
         if health.state is HealthState.UNHEALTHY and not is_stopping():
-            return ended_for(health)
+            return unhealthy_exit(health)
         return exited
 
     def _check_of(self, task: Task) -> Healthcheck | None:
@@ -119,17 +119,17 @@ class HealthWatch:
             container = container if own is None else attrs.evolve(container, healthcheck=own)
         return healthcheck_of(container)
 
-    def _begin(self, task: Task, *, healthy: bool) -> Health | None:
+    def _track(self, task: Task, *, healthy: bool) -> Health | None:
         check = self._check_of(task)
         if check is None:
             return None
-        known = self._known.get(task.id)
+        known = self._health.get(task.id)
         if known is None:
             known = Health(check, trio.current_time(), healthy=healthy)
-            self._known[task.id] = known
+            self._health[task.id] = known
         return known
 
-    async def _until_decided(
+    async def _probe_until_decided(
         self, task_id: str, health: Health, report: Callable[[str], None]
     ) -> Exited | None:
         """Probe until the health is decided, or until the task has ended."""
@@ -150,7 +150,7 @@ class HealthWatch:
                     has_changed = (
                         health.state is HealthState.STARTING and health.failures != reported
                     )
-                    if has_changed and now - reported_at >= PAUSE_S:
+                    if has_changed and now - reported_at >= NOTE_INTERVAL_S:
                         reported, reported_at = health.failures, now
                         report(health.note)
                 nursery.cancel_scope.cancel()
@@ -168,11 +168,11 @@ class HealthWatch:
             if is_stopping():
                 return
         report()
-        await self._end(task_id)
+        await self._shut_down(task_id)
 
     async def _probe(self, task_id: str, health: Health) -> None:
         await trio.sleep_until(health.due)
-        code = NO_ANSWER
+        code = TIMEOUT_EXIT_CODE
         why = f"no answer within {health.timeout:g} s"
         with trio.move_on_after(health.timeout):
             try:
@@ -192,7 +192,7 @@ class HealthWatch:
         output = executor.probe_output(task_id) if isinstance(executor, ReportsProbeOutput) else ""
         return code, probe_failure(code, output)
 
-    async def _end(self, task_id: str) -> None:
+    async def _shut_down(self, task_id: str) -> None:
         self.forget(task_id)
         with suppress(TaskGone):
             await self._executor.shutdown(task_id)

@@ -13,25 +13,25 @@ from typing import Any
 from pyswarm.agent.abilities import TellsWhetherClosed
 from pyswarm.errors import InvalidArgument
 
-_OWN = "each node needs an executor of its own"
+_HINT = "each node needs an executor of its own"
 
 _in_use: list[Any] = []
 """The executors in use, as many as nodes in this process. They are compared by identity, since an
 executor need not be hashable."""
 
 
-def check_free(executor: Any) -> None:
+def check_unused(executor: Any) -> None:
     """Raise ``InvalidArgument`` for an executor that another node uses, or has used and closed."""
     if any(executor is one for one in _in_use):
-        raise InvalidArgument(f"{executor!r} runs the tasks of another node", hint=_OWN)
+        raise InvalidArgument(f"{executor!r} runs the tasks of another node", hint=_HINT)
     if isinstance(executor, TellsWhetherClosed) and executor.is_closed:
-        raise InvalidArgument(f"{executor!r} was closed with the node that it ran for", hint=_OWN)
+        raise InvalidArgument(f"{executor!r} was closed with the node that it ran for", hint=_HINT)
 
 
 @contextmanager
 def reserve_executor(executor: Any) -> Iterator[None]:
-    """Reserve the executor for this block. Raises what :func:`check_free` raises."""
-    check_free(executor)
+    """Reserve the executor for this block. Raises what :func:`check_unused` raises."""
+    check_unused(executor)
     _in_use.append(executor)
     try:
         yield

@@ -34,7 +34,7 @@ class TaskTimesTable:
         """Return a task's times; empty ones for an unknown task."""
         return self._times.get(task_id, TaskTimes())
 
-    def begun(self, task_id: str) -> None:
+    def note_started(self, task_id: str) -> None:
         """Record that the task runs. START may take longer, until the task is healthy."""
         times = self._times.setdefault(task_id, TaskTimes())
         times.started_at, times.ended_at = self.clock.realtime(), 0.0

@@ -14,7 +14,7 @@ MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SILENT = 1, 32, 4096, 16384, 32768
 PROPAGATIONS = 1 << 17 | 1 << 18 | 1 << 19 | 1 << 20
 """Unbindable, private, slave, shared: these flags need a call of their own."""
 
-NEEDS = (("device", "type"), ("type", "device"), ("o", "device"), ("o", "type"))
+REQUIRED_PAIRS = (("device", "type"), ("type", "device"), ("o", "device"), ("o", "type"))
 KEYS = ("type", "o", "device", "size")
 
 _SIZE = re.compile(r"(\d+(?:\.\d+)*) ?[kmgtp]?i?b?", re.IGNORECASE | re.ASCII)
@@ -60,7 +60,7 @@ CLEARED: Mapping[str, str] = {
 PASSWORDS = ("password", "pass", "password2", "pass2")  # as CIFS has them, in ``o``
 
 
-def problem_of(options: Mapping[str, str]) -> str:
+def options_error(options: Mapping[str, str]) -> str:
     """Return the error in the options of a new volume; "" if there is none."""
     for key in options:
         if key not in KEYS:
@@ -71,7 +71,7 @@ def problem_of(options: Mapping[str, str]) -> str:
             return f"invalid size: '{options['size']}'"
         if found[1].strip("0."):
             return "quota size requested but no quota support"
-    for key, other in NEEDS:
+    for key, other in REQUIRED_PAIRS:
         if key in options and other not in options:
             return f'missing required option: "{other}"'
     return ""

@@ -18,7 +18,7 @@ from typing import Any
 
 from pyswarm.agent.executor import TaskRejected
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.executors.volume_options import problem_of
+from pyswarm.executors.volume_options import options_error
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.engine import Volume
@@ -55,7 +55,7 @@ class Volumes:
                 "not found"
             )
         if not (self._root / name / "data").is_dir():
-            if problem := problem_of(options.driver_options):
+            if problem := options_error(options.driver_options):
                 raise TaskRejected(f"create {name}: {problem}")
             self._make(name, options)
         return self.get(name)
@@ -65,12 +65,12 @@ class Volumes:
         make_directory(data.parent, 0o711)
         os.chmod(self._root, 0o711)
         os.chmod(data.parent, 0o711)
-        about = {"format": FORMAT, "labels": dict(options.labels)}
+        metadata = {"format": FORMAT, "labels": dict(options.labels)}
         if options.driver_options:
-            about["options"] = dict(options.driver_options)
+            metadata["options"] = dict(options.driver_options)
         with open(data.parent / "volume.json", "w", encoding="utf-8") as file:
             os.chmod(file.fileno(), 0o600)  # before the options are in it
-            file.write(json.dumps(about))
+            file.write(json.dumps(metadata))
             file.flush()
             os.fsync(file.fileno())  # a crash must not leave a volume without its options
         new = data.with_name("new")
@@ -104,24 +104,26 @@ class Volumes:
             created = (place / "volume.json").stat().st_mtime
         except OSError:
             created = 0.0
-        about = self._about(name)
+        metadata = self._read_metadata(name)
         labels, options = (
-            {str(key): str(value) for key, value in about.get(what, {}).items()}
+            {str(key): str(value) for key, value in metadata.get(what, {}).items()}
             for what in ("labels", "options")
         )
         path = str(place / "data")
         return Volume(name, path, labels, created_at=created, options=options)
 
-    def _about(self, name: str) -> dict[str, Any]:
+    def _read_metadata(self, name: str) -> dict[str, Any]:
         try:
-            about: Any = json.loads((self._root / name / "volume.json").read_text(encoding="utf-8"))
+            metadata: Any = json.loads(
+                (self._root / name / "volume.json").read_text(encoding="utf-8")
+            )
         except (OSError, ValueError):
             return {}
-        if about.get("format") != FORMAT:
+        if metadata.get("format") != FORMAT:
             raise FailedPrecondition(
-                f"volume {name} has an unsupported format: {about.get('format')}"
+                f"volume {name} has an unsupported format: {metadata.get('format')}"
             )
-        found: dict[str, Any] = about
+        found: dict[str, Any] = metadata
         return found
 
     def remove(self, name: str, in_use: Iterable[str] = ()) -> None:
@@ -165,6 +167,6 @@ class Volumes:
                 remove_tree(path)
 
 
-def anonymous(task_id: str, number: int) -> str:
+def anonymous_name(task_id: str, number: int) -> str:
     """Return the name of an unnamed volume."""
     return f"{task_id}.{number}.anonymous"

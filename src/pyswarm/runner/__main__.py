@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import sys
 
-from pyswarm.runner.calls import CALL, answer
+from pyswarm.runner.calls import CALL, run_and_reply
 
 
 def main(mode: str, name: str) -> int:
     """Run the function, and return the exit code."""
     if mode == CALL:
-        answer(name)
+        run_and_reply(name)
     from pyswarm.runner.services import serve
 
     return serve(name)

@@ -38,7 +38,7 @@ MARK = "pyswarm-reply:"
 LINE_CHARACTERS = 16_000  # container engines split longer lines
 
 
-def answer(name: str) -> NoReturn:
+def run_and_reply(name: str) -> NoReturn:
     """Call the function ``module:name``, write the reply, and end the process."""
     # The function's own output goes to stderr, so that it cannot get between the reply's lines.
     output = os.fdopen(os.dup(1), "w")
@@ -49,7 +49,7 @@ def answer(name: str) -> NoReturn:
     except BaseException as error:
         if os.getpid() != pid:
             raise  # a child that the function has forked ends as it would in any program
-        reply = pack({"error": _described(error)})
+        reply = pack({"error": _describe_error(error)})
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()
@@ -99,7 +99,7 @@ def _reply(function: Callable[..., Any], result: object) -> bytes:
         raise TypeError(f"the result cannot be sent: {error}") from None
 
 
-def _described(error: BaseException) -> list[str]:
+def _describe_error(error: BaseException) -> list[str]:
     """Return an exception's class, message and traceback, whatever its own methods do."""
     import traceback
 
@@ -118,7 +118,7 @@ def _described(error: BaseException) -> list[str]:
     return [text.encode(errors="backslashreplace").decode() for text in texts]
 
 
-def reply_in(stdout: str) -> bytes:
+def extract_reply(stdout: str) -> bytes:
     """Return the reply in a task's output; it is empty if there is none."""
     lines = (line.removeprefix(MARK) for line in stdout.split("\n") if line.startswith(MARK))
     return a2b_base64("".join(lines))

@@ -54,7 +54,7 @@ def pack_result(function: Function, result: object) -> bytes:
     return pack({"result": data, "types": tags})
 
 
-def result_in(function: Function, reply: Mapping[str, Any]) -> object:
+def decode_result(function: Function, reply: Mapping[str, Any]) -> object:
     """Return the result in a decoded reply. Raises ``ConversionError``."""
     return from_data(join_tags(reply["result"], reply.get("types", {})), _result_hint(function))
 

@@ -26,7 +26,7 @@ from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm.dataplane.rootless import obstacle
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
-from pyswarm.executors.ownership import check_free
+from pyswarm.executors.ownership import check_unused
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.observe import Observer
@@ -140,7 +140,7 @@ class Settings:
                 raise InvalidArgument(
                     f"not an executor: {self.executor!r}", hint="see pyswarm.Executor"
                 )
-            check_free(self.executor)
+            check_unused(self.executor)
 
 
 def settings(options: Mapping[str, Any]) -> Settings:

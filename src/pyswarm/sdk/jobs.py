@@ -45,7 +45,7 @@ from pyswarm.model.parse import parse_bytes
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import AcquireLock, CreateSecret, CreateService, Step, Together
 from pyswarm.model.serializable import Serializable
-from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, reply_in
+from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, extract_reply
 from pyswarm.runner.packing import unpack
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, StoreBackend, require, with_timeout
@@ -475,13 +475,13 @@ def _decode_reply(name: str, function: core.values.Function, done: CompletedRun)
     """Return the result in the reply of a call, or raise its exception."""
     place = f"{name} on node {done.node}"
     try:
-        packed = reply_in(done.stdout)
+        packed = extract_reply(done.stdout)
         if done.exit_code or not packed:
             why, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
             raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
         reply = unpack(packed)
         if "error" not in reply:
-            return core.values.result_in(function, reply)
+            return core.values.decode_result(function, reply)
         kind, message, traceback = map(str, reply["error"])
     except RemoteError:
         raise

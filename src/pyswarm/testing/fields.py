@@ -135,15 +135,15 @@ async def treats_fields_as_declared(bench: Bench) -> None:
     names = [name for name in SAMPLES if name not in LOOKED_AT_ELSEWHERE]
     taken = [name for name in names if str(declared[name]) != "refused"]
     try:
-        await _tried(bench, "everything", _task(bench, _together(taken)), "honoured")
+        await _check_task(bench, "everything", _task(bench, _combined_arguments(taken)), "honoured")
     except (AssertionError, TaskFailed):
         taken = []
     for name in names:
         if name not in taken:
-            await _tried(bench, name, _task(bench, SAMPLES[name]), str(declared[name]))
+            await _check_task(bench, name, _task(bench, SAMPLES[name]), str(declared[name]))
 
 
-def _together(names: Iterable[str]) -> dict[str, object]:
+def _combined_arguments(names: Iterable[str]) -> dict[str, object]:
     """Return the arguments that set all these fields at once."""
     fields: dict[str, object] = {}
     mounts: list[Mount] = []
@@ -170,16 +170,16 @@ def _task(bench: Bench, fields: Mapping[str, object]) -> TaskContext:
     return attrs.evolve(task, container=attrs.evolve(container, env=task.container.env))
 
 
-async def _tried(bench: Bench, name: str, task: TaskContext, how: str) -> None:
+async def _check_task(bench: Bench, name: str, task: TaskContext, support: str) -> None:
     try:
         await bench.executor.prepare(task)
     except TaskRejected as error:
-        assert how == "refused", f"{name} should be {how}: {error}"
+        assert support == "refused", f"{name} should be {support}: {error}"
         assert str(error).startswith(name.partition(".")[0]), (
             f"the error does not mention {name}: {error}"
         )
         return
-    assert how != "refused", f"{name} should be refused"
+    assert support != "refused", f"{name} should be refused"
     await bench.executor.start(task.id)
     exited = await bench.executor.wait(task.id)
     assert exited.code == 0, f"a task that asks for {name} ended with {exited}"

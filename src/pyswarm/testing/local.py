@@ -174,7 +174,7 @@ class LocalSwarm(ApiObject, Closeable):
             f"node-{number}" for number in range(1, managers + workers + 1)
         )
         self._manager_count = managers
-        self._make_executor = _maker(executor, images or {})
+        self._make_executor = _executor_factory(executor, images or {})
         self._state_dir = None if state_dir is None else checked_path(state_dir, "state_dir")
         self._states: dict[str, StateOf] = {}
         self._labels = labels or {}
@@ -302,7 +302,7 @@ class LocalSwarm(ApiObject, Closeable):
             _check_virtual(options)
             if options.get("force_new_cluster"):
                 self._world.stop_checking()
-        given: dict[str, Any] = {**self._of(name), **options}
+        given: dict[str, Any] = {**self._options_of(name), **options}
         block = Cluster.open(self._states[name], **given)
         cluster = await self._start(name, block)
         if wait:
@@ -351,7 +351,7 @@ class LocalSwarm(ApiObject, Closeable):
         not wait. A restarted node is a new ``Cluster``, so get nodes and handles again afterwards.
         Raises ``FailedPrecondition`` in real time.
         """
-        world = self._virtual("advance")
+        world = self._require_virtual("advance")
         seconds = parse_duration(duration)
         if seconds < 0:
             raise InvalidArgument(f"a duration must not be negative: {duration!r}")
@@ -381,9 +381,9 @@ class LocalSwarm(ApiObject, Closeable):
 
         Raises ``FailedPrecondition`` in real time.
         """
-        return tuple(self._virtual("history").history)
+        return tuple(self._require_virtual("history").history)
 
-    def _virtual(self, feature: str) -> VirtualWorld:
+    def _require_virtual(self, feature: str) -> VirtualWorld:
         if self._world is None:
             raise FailedPrecondition(
                 f"`{feature}` needs a swarm in virtual time",
@@ -395,20 +395,20 @@ class LocalSwarm(ApiObject, Closeable):
         if self._world is not None:
             self._world.note(line)
 
-    # -- life
+    # -- life cycle
 
     async def start(self) -> LocalSwarm:
         """Start the swarm without a block. It runs until ``aclose()``."""
         if self._world is not None:
             raise _needs_one_thread()
-        return await Startable("LocalSwarm", self._live()).start()
+        return await Startable("LocalSwarm", self._run()).start()
 
     async def __aenter__(self) -> LocalSwarm:
         self._block: AbstractAsyncContextManager[LocalSwarm]
         if self._world is not None and (loop := _virtual_event_loop()) is not None:
-            self._block = self._live_as_guest(loop)
+            self._block = self._run_as_guest(loop)
         else:
-            self._block = Startable("LocalSwarm", self._live())
+            self._block = Startable("LocalSwarm", self._run())
         return await self._block.__aenter__()
 
     async def __aexit__(self, *error: Any) -> bool | None:
@@ -421,12 +421,12 @@ class LocalSwarm(ApiObject, Closeable):
         return InProcess(self._loop)
 
     @asynccontextmanager
-    async def _live_as_guest(self, loop: VirtualEventLoop) -> AsyncIterator[LocalSwarm]:
-        async with loop._running_trio() as guest, Startable("LocalSwarm", self._live(), guest):
+    async def _run_as_guest(self, loop: VirtualEventLoop) -> AsyncIterator[LocalSwarm]:
+        async with loop._running_trio() as guest, Startable("LocalSwarm", self._run(), guest):
             yield self
 
     @asynccontextmanager
-    async def _live(self) -> AsyncIterator[LocalSwarm]:
+    async def _run(self) -> AsyncIterator[LocalSwarm]:
         self._check_loop()
         with plain_errors():
             async with (
@@ -437,7 +437,7 @@ class LocalSwarm(ApiObject, Closeable):
                 for name in self.names:
                     self._states.setdefault(name, self._new_state(name))
                 try:
-                    await self._found()
+                    await self._form_swarm()
                     if self._replay is not None:
                         await self._replay.run(self)
                     yield self
@@ -461,9 +461,13 @@ class LocalSwarm(ApiObject, Closeable):
                 hint='use executor="callable", or a real clock',
             )
 
-    async def _found(self) -> None:
+    async def _form_swarm(self) -> None:
         first, *others = self.names
-        options = {**self._of(first), **self._founder_options, "state_dir": self._states[first]}
+        options = {
+            **self._options_of(first),
+            **self._founder_options,
+            "state_dir": self._states[first],
+        }
         founder = await self._start(first, Cluster.init(**options))
         await founder.update(heartbeat_period=self._heartbeat_period)
         managers = others[: self._manager_count - 1]
@@ -479,10 +483,10 @@ class LocalSwarm(ApiObject, Closeable):
         managers = [node for node in self.managers if node.is_manager]
         token = await managers[0].join_token(role)
         addrs = [node.addr for node in managers]
-        options = {**self._of(name), "state_dir": self._states[name], **more}
+        options = {**self._options_of(name), "state_dir": self._states[name], **more}
         return await self._start(name, Cluster.join(addrs, token, **options))
 
-    def _of(self, name: str) -> dict[str, Any]:
+    def _options_of(self, name: str) -> dict[str, Any]:
         """Return the options of one node."""
         return {
             **self._options,
@@ -621,18 +625,18 @@ def _check_virtual(options: Mapping[str, object]) -> None:
             )
 
 
-def _maker(executor: Any, images: Mapping[str, Callable[..., Any]]) -> MakeExecutor:
+def _executor_factory(executor: Any, images: Mapping[str, Callable[..., Any]]) -> MakeExecutor:
     if executor == "callable":
         return lambda name: CallableExecutor(dict(images))
     if executor == "process":
-        return _process
+        return _process_executor
     if callable(executor):
         make: MakeExecutor = executor
         return make
     raise InvalidArgument("executor must be 'callable', 'process' or a function of a node's name")
 
 
-def _process(name: str) -> Executor:
+def _process_executor(name: str) -> Executor:
     from pyswarm.executors import ProcessExecutor
 
     return ProcessExecutor(hostname=name)

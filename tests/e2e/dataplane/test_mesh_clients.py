@@ -145,13 +145,13 @@ async def test_idle_and_non_reading_clients_are_disconnected(
 
 async def test_buffered_data_for_slow_readers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting: list[int] = []
-    waits = loop.PollLoop.waits
+    waits = loop.PollLoop.count_waiting
 
     def noted(self: loop.PollLoop, size: int) -> None:
         waits(self, size)
         waiting.append(self._waiting)
 
-    monkeypatch.setattr(loop.PollLoop, "waits", noted)
+    monkeypatch.setattr(loop.PollLoop, "count_waiting", noted)
     async with served() as at:
         with connected(at, 12) as deaf:
             for client in deaf:
@@ -165,13 +165,13 @@ async def test_kernel_buffer_for_a_slow_reader_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     taken: list[int] = []
-    keep = relay.RelayEnd._keep
+    keep = relay.RelayEnd._buffer_unsent
 
     def noted(self: relay.RelayEnd, rest: bytes) -> None:
         taken.append(struct.unpack("i", ioctl(self.fd, TIOCOUTQ, bytes(4)))[0])
         keep(self, rest)
 
-    monkeypatch.setattr(relay.RelayEnd, "_keep", noted)
+    monkeypatch.setattr(relay.RelayEnd, "_buffer_unsent", noted)
     async with served() as at:
         with connected(at, 1) as [deaf]:
             deaf.sendall(b"more")

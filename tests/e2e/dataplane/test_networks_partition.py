@@ -123,10 +123,10 @@ def test_partitioned_host_routes_only_to_reachable_tasks(tmp_path: Path) -> None
 
 async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplog) -> None:
     monkeypatch.delenv("PYSWARM_HOST_NETWORK")
-    monkeypatch.setattr(task_networks, "ASK_S", 0.02)
+    monkeypatch.setattr(task_networks, "PING_INTERVAL_S", 0.02)
     rounds: list[Pings] = []
-    ask = Pings.ask
-    monkeypatch.setattr(Pings, "ask", lambda self, to: (rounds.append(self), ask(self, to)))
+    send = Pings.send
+    monkeypatch.setattr(Pings, "send", lambda self, to: (rounds.append(self), send(self, to)))
 
     def options(host: str) -> dict:
         return {"listen_addr": f"{host}:0", "name": host, "executor": ProcessExecutor()}

@@ -182,11 +182,11 @@ KILLED = """
 import os, signal
 from pyswarm.dataplane.rootless.userns import UserNamespace
 space = UserNamespace()
-space.plug([("10.0.1.2", "10.0.1.0/24")], leads_out=True)
+space.plug([("10.0.1.2", "10.0.1.0/24")], has_default_route=True)
 keeper, stack = space._processes
 stack.kill()
 stack.wait()
-space.plug([("10.0.1.3", "10.0.1.0/24")], leads_out=True)
+space.plug([("10.0.1.3", "10.0.1.0/24")], has_default_route=True)
 print(*[one.pid for one in space._processes], flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
@@ -216,7 +216,7 @@ def test_node_reports_the_kernel_setting_that_prevents_networks() -> None:
     child = os.fork()
     if child == 0:
         try:
-            sandbox.call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWUSER))
+            sandbox.check_call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWUSER))
             Path("/proc/self/uid_map").write_text("0 0 1")
             Path("/proc/sys/user/max_user_namespaces").write_text("0")
             os.write(tell, missing.__wrapped__().encode())

@@ -57,7 +57,7 @@ def test_published_port_reaches_every_replica(is_same_number: bool) -> None:
 
 @pytest.mark.parametrize("target", [None, 80])
 def test_a_slow_program_may_bind_its_published_port_itself(monkeypatch, target) -> None:
-    monkeypatch.setattr(proxy, "FIRST_S", 0.01)
+    monkeypatch.setattr(proxy, "FIRST_LISTEN_S", 0.01)
     (port,) = free_ports(1)
     with blocking.Cluster.init() as cluster:
         ports = [f"{port}:{target or port}"]

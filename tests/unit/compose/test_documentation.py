@@ -20,7 +20,7 @@ HEADINGS = {
 def rows(keys: Keys, path: str = "") -> Iterator[str]:
     for name, key in keys.items():
         if isinstance(key, Key):
-            yield f"| `{path}{name}` | {key.means} |"
+            yield f"| `{path}{name}` | {key.description} |"
             yield from rows(key.keys, f"{path}{name}.")
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.cli.stack import yaml_of
 from pyswarm.compose import Stack, export_stack, load_stack
-from pyswarm.compose.export import comparable
+from pyswarm.compose.export import comparable_spec
 from pyswarm.model import Config, Network, Service
 from pyswarm.model.differences import differences
 from unit.compose.test_cases import CASES, WRONG, load
@@ -43,7 +43,7 @@ def test_exported_stack_loads_as_the_same_stack(name: str) -> None:
     again = load_stack("shop", ["/srv/stack.yml"], env={}, read=files.__getitem__)
     assert sorted(again.services) == sorted(stack.services)
     for key, spec in stack.services.items():
-        assert not [*differences(comparable(spec), comparable(again.services[key]))]
+        assert not [*differences(comparable_spec(spec), comparable_spec(again.services[key]))]
     used = {
         one.config_name for spec in stack.services.values() for one in spec.task.container.configs
     }

@@ -216,7 +216,7 @@ async def test_truncated_upstream_answers_are_forwarded() -> None:
 async def test_next_upstream_server_is_tried_after_a_failure(
     first: Callable[[DNSRecord], DNSRecord | None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forwarder, "NEXT_S", 0.05)
+    monkeypatch.setattr(forwarder, "NEXT_SERVER_S", 0.05)
     async with served(Others(first), Others(elsewhere)) as at:
         assert said(await ask(at, "example.com")) == ["192.0.2.0"]
 
@@ -266,7 +266,7 @@ def test_arbitrary_messages_do_not_crash_the_server() -> None:
 
 
 async def test_idle_tcp_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "CLIENT_S", 0.05)
+    monkeypatch.setattr(server, "CLIENT_TIMEOUT_S", 0.05)
     monkeypatch.setattr(server, "CLIENTS_MAX", 3)
     async with served() as at:
         silent = [await trio.open_tcp_stream(*at) for _ in range(6)]

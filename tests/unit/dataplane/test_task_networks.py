@@ -41,7 +41,7 @@ class Plugs:
         return self.bridges[network_id]
 
     def plug(
-        self, plugs: Any, other: Any, namespace: int, *, leads_out: bool
+        self, plugs: Any, other: Any, namespace: int, *, has_default_route: bool
     ) -> tuple[int, list[int], str]:
         namespace = os.dup(namespace)
         self.inside.append(os.fstat(namespace).st_ino)
@@ -63,7 +63,7 @@ async def test_recreated_namespace_gets_the_interfaces(
         await trio.lowlevel.checkpoint()
         return kernel
 
-    monkeypatch.setattr(networks, "_opened", opened)
+    monkeypatch.setattr(networks, "_ensure_kernel", opened)
     monkeypatch.setattr(networks, "_kernel", kernel)
     task = Task("t1", "s1", TaskSpec(ContainerSpec("app")))
     first, second = (os.open(path, os.O_RDONLY) for path in (__file__, os.devnull))

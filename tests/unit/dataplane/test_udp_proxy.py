@@ -18,8 +18,8 @@ WAIT_S = 30.0
 def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
     asked: list = []
     loop, there = PollLoop("test"), Event()
-    around = SimpleNamespace(
-        resting_nodes={},
+    callbacks = SimpleNamespace(
+        unreachable_nodes={},
         is_here=lambda target: True,
         locate=lambda question, found: (asked.append(found), there.set()),
     )
@@ -30,15 +30,15 @@ def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
         task.bind(("127.0.0.1", 0))
         client.bind(("127.0.0.1", 0))
         number = client.getsockname()[1]
-        gate = UdpProxy(loop, around, ["127.0.0.2"], Port("udp", number))
+        proxy = UdpProxy(loop, callbacks, ["127.0.0.2"], Port("udp", number))
         target = Target("task", "node", "", 53)
         loop.start()
         try:
-            loop.post(gate.use, Forward("id", "dns", 53, (target,)))
+            loop.post(proxy.use, Forward("id", "dns", 53, (target,)))
             while not there.wait(0.05):
                 client.sendto(b"question", ("127.0.0.2", number))
             over = Event()
-            loop.post(gate.use, Forward("id", "dns", 53))
+            loop.post(proxy.use, Forward("id", "dns", 53))
             loop.post(asked[0], task.getsockname())
             loop.post(over.set)
             assert over.wait(WAIT_S)
@@ -46,5 +46,5 @@ def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
             with pytest.raises(TimeoutError):
                 task.recv(100)
         finally:
-            loop.post(gate.close)
+            loop.post(proxy.close)
             loop.stop()

@@ -14,11 +14,12 @@ from itertools import count, product
 
 import trio
 
-from pyswarm.dataplane.dns.messages import HEAD_BYTES, TCP_BYTES_MAX, refusal
+from pyswarm.dataplane.dns.messages import HEAD_BYTES, TCP_BYTES_MAX, encode_error
 from pyswarm.dataplane.dns.resolvconf import ResolvConf, Server
 
-NEXT_S = 1.0  # the wait for an answer before the next server, or the same one again, is asked
-GOOD = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
+# The wait for an answer before the next server, or the same one again, is asked.
+NEXT_SERVER_S = 1.0
+FINAL_CODES = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
 
 OpenSocket = Callable[[str, int], Awaitable[socket.socket]]
 """Opens a socket of a given type, with which to reach an address. Raises ``OSError``."""
@@ -51,7 +52,7 @@ class Forwarder:
         self._inside = () if open_inside is None else (open_inside,)
         self._open_socket = open_socket
         self._conf = conf
-        self._turn = count()
+        self._rotation = count()
 
     async def ask(
         self, question: bytes, *, by_tcp: bool = False, is_internal: bool = False
@@ -60,10 +61,10 @@ class Forwarder:
         servers on the task's own networks are asked."""
         openers = self._inside if is_internal else (*self._inside, self._open_socket)
         conf = self._conf()
-        first = next(self._turn) % len(conf.servers) if conf.rotate else 0
+        first = next(self._rotation) % len(conf.servers) if conf.rotate else 0
         servers = (*conf.servers[first:], *conf.servers[:first])
         by_tcp = by_tcp or conf.use_tcp
-        found = refusal(question, "SERVFAIL")
+        found = encode_error(question, "SERVFAIL")
         failed = trio.Event()
         with trio.move_on_after(conf.timeout * conf.attempts):
             async with trio.open_nursery() as nursery:
@@ -72,22 +73,24 @@ class Forwarder:
                     nonlocal found
                     answer = b""
                     with trio.move_on_after(conf.timeout):
-                        answer = await _ask(server, question, open_socket, by_tcp=by_tcp)
+                        answer = await _query_server(server, question, open_socket, by_tcp=by_tcp)
                     if answer:
                         found = answer
-                    if answer and answer[3] & 15 in GOOD:
+                    if answer and answer[3] & 15 in FINAL_CODES:
                         nursery.cancel_scope.cancel()
                     failed.set()
 
                 for server, open_socket in product(servers * conf.attempts, openers):
                     failed = trio.Event()
                     nursery.start_soon(ask, server, open_socket)
-                    with trio.move_on_after(NEXT_S):
+                    with trio.move_on_after(NEXT_SERVER_S):
                         await failed.wait()
         return found
 
 
-async def _ask(server: Server, question: bytes, open_socket: OpenSocket, *, by_tcp: bool) -> bytes:
+async def _query_server(
+    server: Server, question: bytes, open_socket: OpenSocket, *, by_tcp: bool
+) -> bytes:
     """Return one server's answer, or b"" if it cannot be reached."""
     number = secrets.token_bytes(2)
     sent = number + question[2:]
@@ -102,7 +105,7 @@ async def _ask(server: Server, question: bytes, open_socket: OpenSocket, *, by_t
             await sock.send(sent)
             while True:
                 answer = await sock.recv(TCP_BYTES_MAX)
-                if _answers(answer, sent):
+                if _is_answer_to(answer, sent):
                     return question[:2] + answer[2:]
     except (OSError, trio.BrokenResourceError, EOFError):
         return b""
@@ -111,12 +114,12 @@ async def _ask(server: Server, question: bytes, open_socket: OpenSocket, *, by_t
 async def _exchange(stream: trio.SocketStream, sent: bytes) -> bytes:
     await stream.send_all(len(sent).to_bytes(2, "big") + sent)
     answer = await read_message(stream)
-    if not _answers(answer, sent):
+    if not _is_answer_to(answer, sent):
         raise EOFError
     return answer
 
 
-def _answers(answer: bytes, question: bytes) -> bool:
+def _is_answer_to(answer: bytes, question: bytes) -> bool:
     """Return whether ``answer`` belongs to this question, and is not spoofed."""
     end = _question_end(question)
     is_reply = len(answer) >= HEAD_BYTES and answer[:2] == question[:2] and bool(answer[2] & 0x80)

@@ -61,28 +61,28 @@ class Refusal(Exception):
         self.reply = reply
 
 
-def read(data: bytes) -> DnsQuestion:
+def parse_question(data: bytes) -> DnsQuestion:
     """Parse the question in a message. Raises :class:`Refusal` if it cannot be answered."""
     if len(data) < HEAD_BYTES or data[2] & _ANSWER_BIT:
         raise Refusal  # answering an answer could start an endless loop
     if data[2] >> 3 & 15 != _QUERY:
-        raise Refusal(refusal(data, "NOTIMP"))
+        raise Refusal(encode_error(data, "NOTIMP"))
     counts = [int.from_bytes(data[at : at + 2], "big") for at in (4, 6, 8, 10)]
     if len(data) > QUESTION_BYTES_MAX or counts[:3] != [1, 0, 0]:
-        raise Refusal(refusal(data, "FORMERR"))
+        raise Refusal(encode_error(data, "FORMERR"))
     try:
         record = DNSRecord.parse(data)
         name = str(record.q.qname)
     except (DNSError, ValueError):
-        raise Refusal(refusal(data, "FORMERR")) from None
+        raise Refusal(encode_error(data, "FORMERR")) from None
     if record.q.qclass not in (_INTERNET, _ANY):
-        raise Refusal(refusal(data, "REFUSED"))
+        raise Refusal(encode_error(data, "REFUSED"))
     sizes = [one.rclass for one in record.ar if one.rtype == QTYPE.OPT]
     size = min(max(sizes[0], PLAIN_BYTES_MAX), UDP_BYTES_MAX) if sizes else PLAIN_BYTES_MAX
     return DnsQuestion(name, str(QTYPE.get(record.q.qtype)), size, record)
 
 
-def refusal(question: bytes, code: str) -> bytes:
+def encode_error(question: bytes, code: str) -> bytes:
     """Return an answer with an error code, such as ``SERVFAIL``, and no records. It repeats a
     well-formed question, because Go's resolver ignores any answer that does not."""
     asked = question[2] & 0x79  # opcode and the bit "recursion desired"
@@ -95,18 +95,18 @@ def refusal(question: bytes, code: str) -> bytes:
     return question[:2] + head + b"\0\1" + bytes(6) + question[HEAD_BYTES : end + 5]
 
 
-def write(question: DnsQuestion, answer: Answer, *, size: int, turn: int = 0) -> bytes:
+def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation: int = 0) -> bytes:
     """Return ``answer`` as a message. One that exceeds ``size`` bytes keeps the records that fit,
-    for clients that never use TCP, and is marked as truncated. ``turn`` rotates the records."""
+    for clients that never use TCP, and is marked as truncated. ``rotation`` rotates the records."""
     asked = question.record
     reply = asked.reply()
     if not answer.exists:
         reply.header.rcode = RCODE.NXDOMAIN
     count = len(answer.records)
-    first = turn % count if count else 0
+    first = rotation % count if count else 0
     records = (answer.records[first:] + answer.records[:first])[:RECORDS_MAX]
-    reply.add_answer(*_lines(records, question))
-    reply.add_ar(*_lines(answer.more[:RECORDS_MAX], question))
+    reply.add_answer(*_resource_records(records, question))
+    reply.add_ar(*_resource_records(answer.more[:RECORDS_MAX], question))
     if any(one.rtype == QTYPE.OPT for one in asked.ar):
         reply.add_ar(EDNS0(udp_len=UDP_BYTES_MAX))
     data = bytes(reply.pack())
@@ -115,11 +115,11 @@ def write(question: DnsQuestion, answer: Answer, *, size: int, turn: int = 0) ->
         data = bytes(reply.pack())
     if len(data) > size:
         reply.header.tc = 1
-        data = _truncated(reply, size)
+        data = _truncate(reply, size)
     return data
 
 
-def _truncated(reply: DNSRecord, size: int) -> bytes:
+def _truncate(reply: DNSRecord, size: int) -> bytes:
     """Return the message with as many of its first records as fit into ``size`` bytes."""
     records = reply.rr[: size // RECORD_BYTES_MIN]
 
@@ -130,7 +130,7 @@ def _truncated(reply: DNSRecord, size: int) -> bytes:
     return pack(bisect_right(range(1, len(records) + 1), size, key=lambda n: len(pack(n))))
 
 
-def _lines(records: Iterable[Record], question: DnsQuestion) -> Iterable[RR]:
+def _resource_records(records: Iterable[Record], question: DnsQuestion) -> Iterable[RR]:
     asked = question.name.rstrip(".").lower()
     for one in records:
         name = question.record.q.qname if one.name == asked else DNSLabel(one.name)

@@ -14,7 +14,7 @@ from typing import Any
 
 from pyswarm.dataplane.dns.forwarder import Forwarder, family_of
 from pyswarm.dataplane.dns.resolvconf import PORT, ResolvConf
-from pyswarm.dataplane.hosts_files import INSIDE, open_dns_sockets
+from pyswarm.dataplane.hosts_files import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
 
 RunInside = Callable[[Callable[[], Sequence[Any]]], Awaitable[Sequence[Any]]]
@@ -46,10 +46,12 @@ def restore() -> Sequence[None]:
 
 
 def _redirect(conf: ResolvConf) -> Sequence[socket.socket]:
-    sockets = open_dns_sockets(INSIDE, 0)
+    sockets = open_dns_sockets(NAMESPACE_DNS_ADDRESS, 0)
     if not sockets:
-        raise OSError(f"cannot listen at {INSIDE}")
-    servers = ", ".join(dict.fromkeys([INSIDE, *(h for h, _ in conf.servers if ":" not in h)]))
+        raise OSError(f"cannot listen at {NAMESPACE_DNS_ADDRESS}")
+    servers = ", ".join(
+        dict.fromkeys([NAMESPACE_DNS_ADDRESS, *(h for h, _ in conf.servers if ":" not in h)])
+    )
     # The priority is just before that of the engine's rule for the same address.
     script = f"""{_REMOVE}
 table ip pyswarm_dns {{
@@ -57,7 +59,7 @@ table ip pyswarm_dns {{
     type nat hook output priority -101;
     meta mark {MARK} return
     ip daddr {{ {servers} }} meta l4proto {{ tcp, udp }} th dport {PORT} \\
-      dnat to {INSIDE}:{sockets[0].getsockname()[1]}
+      dnat to {NAMESPACE_DNS_ADDRESS}:{sockets[0].getsockname()[1]}
   }}
 }}
 """

@@ -24,14 +24,14 @@ from pyswarm.network import Answer, Asker, Names, answer as answer_of
 FORWARDED_MAX = 64  # questions of one asker that are forwarded at once; each takes a socket
 WAITING_MAX = 1024  # questions of one asker that wait to be forwarded; more are refused
 CLIENTS_MAX = 64  # TCP connections of one asker; more are closed
-CLIENT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
+CLIENT_TIMEOUT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
 
 QUESTIONS_PER_S = 5000
 """The rate limit for one asker. Further questions are dropped for the rest of the second: they
 would take processor time from the node itself."""
 
-FULL_S = 0.1  # the pause in accepting clients when the process can open no more files
-REMEMBERED_MAX = 1024  # encoded answers in the cache, which any change of the names empties
+ACCEPT_PAUSE_S = 0.1  # the pause in accepting clients when the process can open no more files
+CACHED_MAX = 1024  # encoded answers in the cache, which any change of the names empties
 
 
 @attrs.define(eq=False)
@@ -54,49 +54,49 @@ class NameServer:
     def __init__(self, names: Names, forwarder: Forwarder) -> None:
         self._names = names
         self._forwarder = forwarder
-        self._turn = 0
-        self._remembered: dict[tuple[Asker, bytes, bool], bytes] = {}
+        self._rotation = 0
+        self._cache: dict[tuple[Asker, bytes, bool], bytes] = {}
 
     def changed(self) -> None:
         """Empty the cache of answers, since the names have changed."""
-        self._remembered.clear()
+        self._cache.clear()
 
     def answer(self, asker: Asker, data: bytes, *, by_tcp: bool = False) -> bytes | None:
         """Return the answer to the message ``data``, None if it must be forwarded, or b"" if it
         gets no answer."""
         key = asker, data[2:], by_tcp
-        known = self._remembered.get(key)
+        known = self._cache.get(key)
         if known is not None:
             return data[:2] + known
         try:
-            question = messages.read(data)
+            question = messages.parse_question(data)
         except Refusal as refusal:
             return refusal.reply
         found = answer_of(self._names, asker, question.name, question.kind)
         if found is None:
             return None
         reply = self._write(question, found, by_tcp=by_tcp)
-        if len(found.records) <= 1 and len(self._remembered) < REMEMBERED_MAX:
-            self._remembered[key] = reply[2:]
+        if len(found.records) <= 1 and len(self._cache) < CACHED_MAX:
+            self._cache[key] = reply[2:]
         return reply
 
     def _write(self, question: DnsQuestion, answer: Answer, *, by_tcp: bool) -> bytes:
-        self._turn += 1
+        self._rotation += 1
         size = TCP_BYTES_MAX if by_tcp else question.size
-        return messages.write(question, answer, size=size, turn=self._turn)
+        return messages.encode_answer(question, answer, size=size, rotation=self._rotation)
 
     async def serve(
         self, asker: Asker, sockets: Iterable[socket.socket], forwarder: Forwarder | None = None
     ) -> None:
         """Answer ``asker`` at these sockets: bound ones for UDP, listening ones for TCP. They are
         closed at the end. ``forwarder`` replaces the one for the host's servers."""
-        desk = _ClientState(asker, forwarder or self._forwarder)
-        desk.is_internal = self._is_internal(asker)
+        state = _ClientState(asker, forwarder or self._forwarder)
+        state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
                 fork.close_on_fork(sock).setblocking(False)
-                serve = self._datagrams if sock.type == socket.SOCK_DGRAM else self._clients
-                nursery.start_soon(serve, desk, trio.socket.from_stdlib_socket(sock))
+                serve = self._serve_udp if sock.type == socket.SOCK_DGRAM else self._accept_tcp
+                nursery.start_soon(serve, state, trio.socket.from_stdlib_socket(sock))
 
     def _is_internal(self, asker: Asker) -> bool:
         """Return whether all of the asker's networks are internal. The view never has the ingress
@@ -106,7 +106,7 @@ class NameServer:
 
     # -- UDP
 
-    async def _datagrams(self, desk: _ClientState, sock: trio.socket.SocketType) -> None:
+    async def _serve_udp(self, state: _ClientState, sock: trio.socket.SocketType) -> None:
         second, asked = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
@@ -119,64 +119,64 @@ class NameServer:
                     second, asked = now, asked + 1 if now == second else 1
                     if asked > QUESTIONS_PER_S:
                         continue
-                    reply = self.answer(desk.asker, data)
+                    reply = self.answer(state.asker, data)
                     if reply is None:
-                        nursery.start_soon(self._pass_on, desk, sock, data, client)
+                        nursery.start_soon(self._forward_datagram, state, sock, data, client)
                     elif reply:
                         with suppress(OSError):
                             await sock.sendto(reply, client)
 
-    async def _pass_on(
-        self, desk: _ClientState, sock: trio.socket.SocketType, data: bytes, client: Any
+    async def _forward_datagram(
+        self, state: _ClientState, sock: trio.socket.SocketType, data: bytes, client: Any
     ) -> None:
-        reply = await self._ask_others(desk, data, by_tcp=False)
+        reply = await self._forward(state, data, by_tcp=False)
         with suppress(OSError):
             await sock.sendto(reply, client)
 
-    async def _ask_others(self, desk: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
-        desk.is_internal = desk.is_internal or self._is_internal(desk.asker)
-        if desk.forwarded.statistics().tasks_waiting >= WAITING_MAX:
-            return messages.refusal(data, "REFUSED")
-        async with desk.forwarded:
+    async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
+        state.is_internal = state.is_internal or self._is_internal(state.asker)
+        if state.forwarded.statistics().tasks_waiting >= WAITING_MAX:
+            return messages.encode_error(data, "REFUSED")
+        async with state.forwarded:
             # A question from the host would carry data out of an internal network.
-            return await desk.forwarder.ask(data, by_tcp=by_tcp, is_internal=desk.is_internal)
+            return await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
 
     # -- TCP
 
-    async def _clients(self, desk: _ClientState, listener: trio.socket.SocketType) -> None:
+    async def _accept_tcp(self, state: _ClientState, listener: trio.socket.SocketType) -> None:
         with listener:
             async with trio.open_nursery() as nursery:
                 while True:
                     try:
                         sock, _ = await listener.accept()
                     except OSError:
-                        await trio.sleep(FULL_S)
+                        await trio.sleep(ACCEPT_PAUSE_S)
                         continue
-                    if desk.clients >= CLIENTS_MAX:
+                    if state.clients >= CLIENTS_MAX:
                         sock.close()
                     else:
-                        desk.clients += 1
-                        nursery.start_soon(self._client, desk, trio.SocketStream(sock))
+                        state.clients += 1
+                        nursery.start_soon(self._serve_tcp_client, state, trio.SocketStream(sock))
 
-    async def _client(self, desk: _ClientState, stream: trio.SocketStream) -> None:
+    async def _serve_tcp_client(self, state: _ClientState, stream: trio.SocketStream) -> None:
         try:
             async with stream:
-                while await self._exchange(desk, stream):
+                while await self._exchange(state, stream):
                     pass
         except (OSError, EOFError, trio.BrokenResourceError, trio.TooSlowError):
             pass
         finally:
-            desk.clients -= 1
+            state.clients -= 1
 
-    async def _exchange(self, desk: _ClientState, stream: trio.SocketStream) -> bool:
+    async def _exchange(self, state: _ClientState, stream: trio.SocketStream) -> bool:
         """Answer one question; return whether another one may follow."""
-        with trio.fail_after(CLIENT_S):
+        with trio.fail_after(CLIENT_TIMEOUT_S):
             data = await read_message(stream)
-        reply = self.answer(desk.asker, data, by_tcp=True)
+        reply = self.answer(state.asker, data, by_tcp=True)
         if reply is None:
-            reply = await self._ask_others(desk, data, by_tcp=True)
+            reply = await self._forward(state, data, by_tcp=True)
         if not reply:
             return False
-        with trio.fail_after(CLIENT_S):
+        with trio.fail_after(CLIENT_TIMEOUT_S):
             await stream.send_all(len(reply).to_bytes(2, "big") + reply)
         return True

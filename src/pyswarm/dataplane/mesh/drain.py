@@ -22,11 +22,11 @@ def drain(
     """Call ``done`` once none of ``relays`` is busy, after ``limit`` seconds at the latest."""
     notice, deadline = loop.now + min(NOTICE_S, limit), loop.now + limit
 
-    def look() -> None:
-        is_busy = any(loop.now - one.at < QUIET_S for one in relays())
+    def poll() -> None:
+        is_busy = any(loop.now - one.last_active_at < QUIET_S for one in relays())
         if loop.now >= deadline or (loop.now >= notice and not is_busy):
             done()
         else:
-            loop.later(POLL_S, look)
+            loop.call_later(POLL_S, poll)
 
-    look()
+    poll()

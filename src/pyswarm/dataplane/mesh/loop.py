@@ -27,19 +27,19 @@ logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 IN, OUT = select.POLLIN, select.POLLOUT  # the same bits for ``epoll`` and for ``poll``
 READ_BYTES = 256 * 1024  # the size of a read: a quarter of what a socket's buffer grows to
 PLAIN_BYTES = READ_BYTES  # the size of a read of decrypted data
-SCARCE_BYTES = 4 * 1024  # the size of a read while too much data waits for slow readers
+CONGESTED_READ_BYTES = 4 * 1024  # the size of a read while too much data waits for slow readers
 WAITING_BYTES_MAX = 64 * 1024 * 1024  # data waiting for slow readers before reads become small
 
-FILES_KEPT = 512
+RESERVED_FILES = 512
 """Open files reserved for the rest of this process: a node whose clients took them all could not
 write its log. If half of the process's limit is less, that half is reserved."""
 
 Handler = Callable[[int], None]  # called with the events that occurred
 
 
-def _share(limit: int) -> int:
+def _usable_files(limit: int) -> int:
     """Return the number of this process's open files that clients and tasks may use."""
-    return max(limit - FILES_KEPT, limit // 2)
+    return max(limit - RESERVED_FILES, limit // 2)
 
 
 def _no_router(_: int) -> socket.socket:
@@ -64,12 +64,12 @@ class PollLoop:
         self._handlers: dict[int, Handler] = {}
         self._inbox: deque[Callable[[], None]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
-        self._tie = count()
-        self._last: list[Callable[[], None]] = []
-        self._ends = False
-        self._unit = 1.0 if hasattr(select, "epoll") else 1000.0
+        self._sequence = count()
+        self._end_of_turn_calls: list[Callable[[], None]] = []
+        self._is_stopping = False
+        self._timeout_scale = 1.0 if hasattr(select, "epoll") else 1000.0
         with ExitStack() as undo:  # the process may have no free descriptors
-            self._files_max = _share(raise_limit())
+            self._files_max = _usable_files(raise_limit())
             undo.callback(release_limit)
             self._read_fd, self._write_fd = os.pipe()
             undo.callback(os.close, self._read_fd)
@@ -79,7 +79,7 @@ class PollLoop:
             undo.pop_all()
         os.set_blocking(self._read_fd, False)
         os.set_blocking(self._write_fd, False)
-        self.watch(self._read_fd, IN, self._take_in)
+        self.watch(self._read_fd, IN, self._run_inbox)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     # -- from any thread
@@ -109,7 +109,7 @@ class PollLoop:
         return len(self._handlers) >= self._files_max
 
     @property
-    def is_scarce(self) -> bool:
+    def is_congested(self) -> bool:
         """Whether too much data waits for slow readers."""
         return self._waiting > WAITING_BYTES_MAX
 
@@ -127,25 +127,25 @@ class PollLoop:
         if self._handlers.pop(fd, None) is not None:
             self._poll.unregister(fd)
 
-    def later(self, seconds: float, function: Callable[[], None]) -> None:
+    def call_later(self, seconds: float, function: Callable[[], None]) -> None:
         """Call ``function`` after ``seconds``. The call cannot be cancelled, so ``function`` must
         check whether it is still needed.
         """
-        heapq.heappush(self._timers, (self.now + seconds, next(self._tie), function))
+        heapq.heappush(self._timers, (self.now + seconds, next(self._sequence), function))
 
     def at_end_of_turn(self, function: Callable[[], None]) -> None:
         """Call ``function`` after all events that are ready now."""
-        self._last.append(function)
+        self._end_of_turn_calls.append(function)
 
-    def waits(self, size: int) -> None:
+    def count_waiting(self, size: int) -> None:
         """Count ``size`` more bytes that wait for slow readers; a negative size counts fewer."""
         self._waiting += size
-        self.window = self._buffer[:SCARCE_BYTES] if self.is_scarce else self._buffer
+        self.window = self._buffer[:CONGESTED_READ_BYTES] if self.is_congested else self._buffer
 
     def _run(self) -> None:
         poll, handlers = self._poll.poll, self._handlers
-        while not self._ends:
-            timeout = self._due()
+        while not self._is_stopping:
+            timeout = self._run_timers()
             for fd, event in poll(timeout):
                 handler = handlers.get(fd)
                 if handler is not None:  # an earlier event of this round may have removed it
@@ -156,16 +156,16 @@ class PollLoop:
                         self.forget(fd)
         self._close()
 
-    def _due(self) -> float:
+    def _run_timers(self) -> float:
         """Run the timers that are due; return how long to wait for events."""
         self.now = time.monotonic()
         while self._timers and self._timers[0][0] <= self.now:
             self._call(heapq.heappop(self._timers)[2])
-        while self._last:
-            self._call(self._last.pop())
+        while self._end_of_turn_calls:
+            self._call(self._end_of_turn_calls.pop())
         if not self._timers:
             return -1
-        return max(0.0, self._timers[0][0] - self.now) * self._unit
+        return max(0.0, self._timers[0][0] - self.now) * self._timeout_scale
 
     def _call(self, function: Callable[[], None]) -> None:
         try:
@@ -173,14 +173,14 @@ class PollLoop:
         except Exception:
             logger.exception("the routing mesh: unexpected error")
 
-    def _take_in(self, _: int) -> None:
+    def _run_inbox(self, _: int) -> None:
         with suppress(BlockingIOError):
             os.read(self._read_fd, 4096)
         while self._inbox:
             self._call(self._inbox.popleft())
 
     def _end(self) -> None:
-        self._ends = True
+        self._is_stopping = True
 
     def _close(self) -> None:
         if hasattr(self._poll, "close"):

@@ -27,13 +27,13 @@ class LoopbackProxies:
         self,
         view: NetworksView,
         node_id: Callable[[], str],
-        place: Callable[[], tuple[PollLoop, ProxyCallbacks]],
+        get_loop: Callable[[], tuple[PollLoop, ProxyCallbacks]],
     ) -> None:
         self.view = view
         self.rules: dict[Subject, dict[LoopbackListener, Forward]] = {}  # the rules in force
         self._node_id = node_id
-        self._place = place
-        self._wide: dict[str, dict[Port, None]] = {}
+        self._get_loop = get_loop
+        self._wildcard_ports: dict[str, dict[Port, None]] = {}
         """Service → the ports at which its programs listen at all addresses."""
         self._proxies: dict[LoopbackListener, Proxy] = {}  # used only in the mesh's thread
 
@@ -50,22 +50,22 @@ class LoopbackProxies:
             for listener, forward in new.items():
                 if before.get(listener) != forward:
                     post(self.use_in_loop, listener, forward)
-            self._note_wide(subject)
+            self._update_wildcard_ports(subject)
 
-    def wide_ports(self, service_id: str) -> tuple[Port, ...]:
+    def wildcard_ports(self, service_id: str) -> tuple[Port, ...]:
         """Return the ports that a new task of the service will bind at all addresses."""
-        return tuple(self._wide.get(service_id, ()))
+        return tuple(self._wildcard_ports.get(service_id, ()))
 
-    def _note_wide(self, subject: Subject) -> None:
+    def _update_wildcard_ports(self, subject: Subject) -> None:
         network_id, kind, id = subject
         network = self.view.networks.get(network_id)
         if kind == "service" and (network is None or id not in network.services):
-            self._wide.pop(id, None)
+            self._wildcard_ports.pop(id, None)
         elif kind == "member" and network is not None and id in network.members:
             member = network.members[id]
             found = [one for one in member.ports if one.name == WIDE]
             if found:
-                ports = self._wide.setdefault(member.service_id, {})
+                ports = self._wildcard_ports.setdefault(member.service_id, {})
                 ports.update({Port(str(one.protocol), one.target_port): None for one in found})
 
     # -- in the mesh's thread
@@ -75,7 +75,7 @@ class LoopbackProxies:
         proxy = self._proxies.get(listener)
         if proxy is None:
             make = TcpProxy if listener.port.protocol == "tcp" else UdpProxy
-            proxy = make(*self._place(), (listener.address,), listener.port, is_published=False)
+            proxy = make(*self._get_loop(), (listener.address,), listener.port, is_published=False)
             self._proxies[listener] = proxy
         proxy.use(forward, expects_task=False)
 

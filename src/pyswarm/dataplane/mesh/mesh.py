@@ -26,18 +26,25 @@ import trio
 
 from pyswarm.agent import Agent, Executor
 from pyswarm.agent.abilities import ReachesTasks
-from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connectable, free_port
+from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
 from pyswarm.dataplane.mesh.drain import drain
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.loopback_proxy import LoopbackProxies
-from pyswarm.dataplane.mesh.proxy import OTHERS, TAKEN_S, Found, Proxy, ProxyCallbacks, occupies
+from pyswarm.dataplane.mesh.proxy import (
+    PORT_TAKEN_HINT,
+    REBIND_S,
+    Found,
+    Proxy,
+    ProxyCallbacks,
+    occupies,
+)
 from pyswarm.dataplane.mesh.relay import Relay
-from pyswarm.dataplane.mesh.sockets import Place
+from pyswarm.dataplane.mesh.sockets import HostPort
 from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.dataplane.mesh.tunnels import Tunnels
 from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
-from pyswarm.dataplane.port_discovery import EVERYWHERE, could_not_bind
+from pyswarm.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.errors import SwarmError
@@ -54,7 +61,7 @@ Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, 
 
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
-QUIET_S = 300.0  # the pause before the same port is reported again
+REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
 
 
 @runtime_checkable
@@ -79,7 +86,7 @@ def published_at(host: str) -> tuple[str, ...]:
     Docker does, or only its own if that is a loopback address, since such nodes share a host."""
     if ip_address(host.partition("%")[0]).is_loopback:
         return (host,)
-    return EVERYWHERE
+    return WILDCARD_ADDRESSES
 
 
 def _ingress_ports(task: Task) -> dict[Port, int]:
@@ -113,26 +120,28 @@ class Mesh:
         self.is_on: bool = self.has_tunnels or is_standalone
         self.view: TrafficView = TrafficView()
         self.rules: dict[Port, Forward] = {}  # the rules in force
-        self._hosts: Sequence[str] = EVERYWHERE if is_standalone else ()
+        self._hosts: Sequence[str] = WILDCARD_ADDRESSES if is_standalone else ()
         self._own_host = ""
         self.shares_host: bool = True
         self._endpoint: CarriesTraffic | None = None
         if isinstance(endpoint, CarriesTraffic):
             self._hosts = published_at(endpoint.host)
-            self._own_host = connectable(endpoint.host)
+            self._own_host = connect_address(endpoint.host)
             self._endpoint = endpoint
             endpoint.on_tunnel = self._serve
         self._observe = observe
         self._agent = agent
         self._on_host: dict[Port, Forward] = {}
         """The rules for ports that tasks publish on this node alone."""
-        self._of_service: dict[str, tuple[Port, ...]] = {}
+        self._by_service: dict[str, tuple[Port, ...]] = {}
         self._proxies: dict[Port, Proxy] = {}
         """Used only in the loop's thread."""
-        self.resting_nodes: dict[str, float] = {}  # used only in the loop's thread
+        self.unreachable_nodes: dict[str, float] = {}  # used only in the loop's thread
         self._networks = networks
-        self._loopback_proxies = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
-        self._finding: dict[tuple[str, StreamRequest], list[Found]] = {}
+        self._loopback_proxies = LoopbackProxies(
+            networks.view, lambda: agent.node_id, self._loop_and_callbacks
+        )
+        self._pending_lookups: dict[tuple[str, StreamRequest], list[Found]] = {}
         """Callbacks that wait for a task's address; used only in the loop's thread."""
         self._tunnels: Tunnels | None = None
         self._loop: PollLoop | None = None
@@ -147,7 +156,7 @@ class Mesh:
 
     def problems(self) -> list[str]:
         """Describe the published ports at which this node has just failed to accept clients."""
-        since = trio.current_time() - 1.5 * TAKEN_S  # a proxy fails again after each pause
+        since = trio.current_time() - 1.5 * REBIND_S  # a proxy fails again after each pause
         self._failures = {port: last for port, last in self._failures.items() if last[0] > since}
         return [
             f"published port {port} accepts no clients: {error}"
@@ -160,20 +169,20 @@ class Mesh:
             return
         touched = self.view.learn(news)
         if touched and self._loop is not None:
-            self._loop.post(self._forget_places)
+            self._loop.post(self._clear_addresses)
         new = data_plane(self.view, touched)
         for id in touched:
-            for port in self._of_service.pop(id, ()):
+            for port in self._by_service.pop(id, ()):
                 rule = self.rules.get(port)
                 if port not in new and rule is not None and rule.service_id == id:
                     del self.rules[port]
                     self._post(self._close, port)
         for port, forward in new.items():
-            of_service = self._of_service.get(forward.service_id, ())
-            self._of_service[forward.service_id] = (*of_service, port)
+            of_service = self._by_service.get(forward.service_id, ())
+            self._by_service[forward.service_id] = (*of_service, port)
             if self.rules.get(port) != forward:
                 self.rules[port] = forward
-                self._post(self._use, port, forward, self._expects_task(forward.service_id))
+                self._post(self._apply_rule, port, forward, self._expects_task(forward.service_id))
 
     def follow(self, touched: Iterable[Subject]) -> None:
         """Apply the changes of these subjects in the networks of this node's tasks."""
@@ -188,17 +197,19 @@ class Mesh:
         for one in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
             if one.publish_mode is not PublishMode.HOST or one.protocol is Transport.SCTP:
                 continue
-            number = one.published_port or self._chosen(task, one) or free_port(str(one.protocol))
+            number = (
+                one.published_port or self._previous_port(task, one) or free_port(str(one.protocol))
+            )
             found.append(attrs.evolve(one, published_port=number))
             port = Port(str(one.protocol), number)
             target = Target(task.id, self._agent.node_id, "", one.target_port)
             forward = self._on_host.get(port) or Forward(
                 task.service_id, task.service_name, one.target_port
             )
-            self._lead(port, forward, (*forward.targets, target))
+            self._set_host_targets(port, forward, (*forward.targets, target))
         return tuple(found)
 
-    def _chosen(self, task: Task, port: PortConfig) -> int:
+    def _previous_port(self, task: Task, port: PortConfig) -> int:
         """Return the number that this node chose for a task's port before it restarted, or 0."""
         status = self._agent.status(task.id)
         for one in status.ports if status is not None else ():
@@ -212,20 +223,20 @@ class Mesh:
         for port, forward in tuple(self._on_host.items()):
             left = tuple([one for one in forward.targets if one.task_id != task_id])
             if left != forward.targets:
-                self._lead(port, forward, left)
+                self._set_host_targets(port, forward, left)
 
-    def _lead(self, port: Port, forward: Forward, targets: tuple[Target, ...]) -> None:
+    def _set_host_targets(self, port: Port, forward: Forward, targets: tuple[Target, ...]) -> None:
         if not targets:
             del self._on_host[port]
             self._post(self._close, port)
             return
         self._on_host[port] = attrs.evolve(forward, targets=targets)
-        self._post(self._use, port, self._on_host[port], False)
+        self._post(self._apply_rule, port, self._on_host[port], False)
 
     async def make_way(self, task: Task) -> None:
         """Close ports for a moment before a task starts, so that it can bind them: those that its
         service is known to bind, and published ones that a failed task may have needed itself."""
-        ports = self._loopback_proxies.wide_ports(task.service_id) if self.shares_host else ()
+        ports = self._loopback_proxies.wildcard_ports(task.service_id) if self.shares_host else ()
         own = await self._own_ports(task)
         if not (ports or own) or self._loop is None:
             return
@@ -249,7 +260,7 @@ class Mesh:
     async def _flush(self, loop: PollLoop) -> None:
         """Wait until the loop's thread has run everything that was posted to it."""
         over = trio.Event()
-        loop.post(self._in_node, over.set)
+        loop.post(self._post_to_node, over.set)
         await over.wait()
 
     async def drain(self, task_id: str, limit: float) -> None:
@@ -263,7 +274,7 @@ class Mesh:
             return
         over = trio.Event()
         with trio.move_on_after(limit):
-            self._loop.post(self._drain, task_id, limit, lambda: self._in_node(over.set))
+            self._loop.post(self._drain, task_id, limit, lambda: self._post_to_node(over.set))
             await over.wait()
 
     async def _own_ports(self, task: Task) -> list[Port]:
@@ -315,7 +326,7 @@ class Mesh:
 
     # -- the loop's thread
 
-    def _place(self) -> tuple[PollLoop, ProxyCallbacks]:
+    def _loop_and_callbacks(self) -> tuple[PollLoop, ProxyCallbacks]:
         assert self._loop is not None
         return self._loop, self
 
@@ -346,7 +357,7 @@ class Mesh:
         while self._nursery is not None and not self._start_loop():  # noqa: ASYNC110 - no event
             await trio.sleep(START_RETRY_S)
 
-    def _use(self, port: Port, forward: Forward, expects_task: bool) -> None:
+    def _apply_rule(self, port: Port, forward: Forward, expects_task: bool) -> None:
         proxy = self._proxies.get(port)
         if proxy is None:
             assert self._loop is not None
@@ -368,7 +379,7 @@ class Mesh:
             if proxy := self._proxies.get(port):
                 proxy.make_way()
 
-    def _take_in(self, channel: Channel, peer: str) -> None:
+    def _accept_tunnel(self, channel: Channel, peer: str) -> None:
         assert self._tunnels is not None
         self._tunnels.serve(channel, peer)
 
@@ -384,11 +395,11 @@ class Mesh:
 
         drain(self._loop, relays, limit, done)
 
-    def _found(self, asked: tuple[str, StreamRequest], place: Place | None) -> None:
-        for found in self._finding.pop(asked):
+    def _finish_lookup(self, asked: tuple[str, StreamRequest], place: HostPort | None) -> None:
+        for found in self._pending_lookups.pop(asked):
             found(place)
 
-    def _forget_places(self) -> None:
+    def _clear_addresses(self) -> None:
         assert self._tunnels is not None
         self._tunnels.places.clear()
 
@@ -409,10 +420,10 @@ class Mesh:
         """Ask the executor where a task of this node listens, once for all callers that wait.
         ``peer`` is the node that asks, "" for this one.
         """
-        waiting = self._finding.setdefault((peer, wanted), [])
+        waiting = self._pending_lookups.setdefault((peer, wanted), [])
         waiting.append(found)
         if len(waiting) == 1:
-            self._in_node(self._start, self._find, peer, wanted)
+            self._post_to_node(self._start, self._find, peer, wanted)
 
     def ask(self, target: Target, question: StreamRequest, answered: Answered) -> None:
         """Ask the task's node for a stream to the task."""
@@ -421,13 +432,13 @@ class Mesh:
 
     def dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
         """Open a new connection to the node of a task."""
-        self._in_node(self._start, self._dial, target, opened)
+        self._post_to_node(self._start, self._dial, target, opened)
 
-    def taken(self, port: Port, error: str, hint: str = OTHERS) -> None:
+    def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT) -> None:
         """Report a port that cannot be opened, or accepts no more clients."""
-        self._in_node(self._report_taken, port, error, hint)
+        self._post_to_node(self._report_taken, port, error, hint)
 
-    def _in_node(self, function: Callable[..., None], *args: Any) -> None:
+    def _post_to_node(self, function: Callable[..., None], *args: Any) -> None:
         assert self._token is not None
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(function, *args)
@@ -440,7 +451,7 @@ class Mesh:
 
     def _serve(self, channel: Channel, peer: str) -> None:
         if self._token is not None:
-            self._post(self._take_in, channel, peer)
+            self._post(self._accept_tunnel, channel, peer)
         else:
             channel.close()
 
@@ -452,8 +463,8 @@ class Mesh:
             self._loop.post(opened, channel)
 
     async def _find(self, peer: str, wanted: StreamRequest) -> None:
-        place: Place | None = None
-        port = self._published(wanted, is_own=not peer)
+        place: HostPort | None = None
+        port = self._published_port(wanted, is_own=not peer)
         if port is None and not self._shares_network(peer, wanted):
             pass  # other nodes reach only published ports, and tasks on their own networks
         elif not isinstance(self._executor, ReachesTasks):
@@ -466,7 +477,7 @@ class Mesh:
             except Exception:
                 logger.exception("executor: where task %s listens is not known", wanted.task_id)
         if self._loop is not None:
-            self._loop.post(self._found, (peer, wanted), place)
+            self._loop.post(self._finish_lookup, (peer, wanted), place)
 
     def _shares_network(self, peer: str, wanted: StreamRequest) -> bool:
         """Return whether the task is on a network of the node that asks."""
@@ -475,7 +486,7 @@ class Mesh:
         found = [known.get(one.network_id) for one in task.networks] if task is not None else []
         return any(one is not None and (not peer or peer in one.members) for one in found)
 
-    def _published(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
+    def _published_port(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
         task = self._agent.task(wanted.task_id)
         ports = task.endpoint.ports if task is not None and task.endpoint is not None else ()
         for one in ports:
@@ -487,7 +498,7 @@ class Mesh:
     def _report_taken(self, port: Port, error: str, hint: str) -> None:
         now = trio.current_time()
         self._failures[port] = now, error
-        if now - self._reported_at.get(port, -math.inf) < QUIET_S:
+        if now - self._reported_at.get(port, -math.inf) < REPORT_INTERVAL_S:
             return
         self._reported_at[port] = now
         forward = self.rules.get(port)

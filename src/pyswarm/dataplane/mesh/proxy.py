@@ -15,22 +15,23 @@ from typing import ClassVar, Protocol
 
 from pyswarm.dataplane.host_ports import is_own_address
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.sockets import Place, open_port
+from pyswarm.dataplane.mesh.sockets import HostPort, open_port
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.env import Rng, system_entropy
 from pyswarm.ioutil.addresses import is_here
 from pyswarm.network import Balancer, Forward, Port, Target
 
-REFUSED_S, UNREACHED_S = 1.0, 10.0
+AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
 """How long other tasks are preferred to one that refuses, or whose node does not answer."""
 
 RETRY_S = 0.05  # the pause before tasks that do not listen yet are tried again
-FIRST_S = 3.0  # how long a task of this node may take to listen before its published port is opened
-TAKEN_S = 5.0  # the pause before a port that another program has is tried again
+# How long a task of this node may take to listen before its published port is opened.
+FIRST_LISTEN_S = 3.0
+REBIND_S = 5.0  # the pause before a port that another program has is tried again
 
-OTHERS = "other nodes serve the port; stop what has it here, or publish another one"
+PORT_TAKEN_HINT = "other nodes serve the port; stop what has it here, or publish another one"
 
-Found = Callable[[Place | None], None]
+Found = Callable[[HostPort | None], None]
 
 
 class ProxyCallbacks(Protocol):
@@ -47,7 +48,7 @@ class ProxyCallbacks(Protocol):
         ...
 
     @property
-    def resting_nodes(self) -> dict[str, float]:
+    def unreachable_nodes(self) -> dict[str, float]:
         """The nodes that did not answer, each with the time until which all ports avoid it."""
         ...
 
@@ -64,12 +65,12 @@ class ProxyCallbacks(Protocol):
         """Return whether this node runs the task."""
         ...
 
-    def taken(self, port: Port, error: str, hint: str = OTHERS, /) -> None:
+    def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT, /) -> None:
         """Report that the port cannot be opened here, or accepts no more clients."""
         ...
 
 
-def occupies(place: Place, port: Port) -> bool:
+def occupies(place: HostPort, port: Port) -> bool:
     """Return whether a task that listens at ``place`` has bound the host's published port."""
     host, number = place
     return number == port.number and not is_own_address(host) and is_here(host)
@@ -83,17 +84,17 @@ class Proxy(ABC):
     def __init__(
         self,
         loop: PollLoop,
-        around: ProxyCallbacks,
+        callbacks: ProxyCallbacks,
         hosts: Sequence[str],
         port: Port,
         *,
         is_published: bool = True,
     ) -> None:
         self.loop = loop
-        self.around = around
+        self.callbacks = callbacks
         self.port = port
         rng = Rng(int.from_bytes(system_entropy(8), "big"))
-        self.balancer: Balancer = Balancer(rng=rng, resting_nodes=around.resting_nodes)
+        self.balancer: Balancer = Balancer(rng=rng, resting_nodes=callbacks.unreachable_nodes)
         self.forward: Forward = Forward("", "")
         self.is_closed: bool = False
         self._hosts = hosts
@@ -126,7 +127,7 @@ class Proxy(ABC):
     def make_way(self) -> None:
         """Close the port for a moment, so that a program of this host that is about to start can
         bind it at all addresses."""
-        self._is_wanted = self.around.is_standalone
+        self._is_wanted = self.callbacks.is_standalone
         if not self._listeners:
             return
         self._stop_listening()
@@ -136,7 +137,7 @@ class Proxy(ABC):
             self._is_opening = False
             self._open_soon()
 
-        self.loop.later(FIRST_S, open_again)
+        self.loop.call_later(FIRST_LISTEN_S, open_again)
 
     def open(self) -> None:
         """Open the port now, and keep trying if it is taken."""
@@ -147,8 +148,8 @@ class Proxy(ABC):
             self._listeners = open_port(self.loop, self._hosts, self.port.number, self.KIND)
         except OSError as error:
             if self._is_published:
-                self.around.taken(self.port, error.strerror or str(error))
-            self.loop.later(TAKEN_S, self._open_soon)
+                self.callbacks.taken(self.port, error.strerror or str(error))
+            self.loop.call_later(REBIND_S, self._open_soon)
         for listener in self._listeners:
             self._serve(listener)
 
@@ -169,35 +170,37 @@ class Proxy(ABC):
         if self._listeners or self._is_opening or self.is_closed:
             return
         may_bind = self._is_wanted or self.forward.target_port == self.port.number
-        if not (may_bind and self.around.shares_host):
+        if not (may_bind and self.callbacks.shares_host):
             self.open()
         elif self.forward.targets or not self._expects_task:  # otherwise a new rule follows
             self._is_opening = True
-            self._find_first(self.loop.now)
+            self._open_after_task_listens(self.loop.now)
 
-    def _find_first(self, began: float) -> None:
+    def _open_after_task_listens(self, began: float) -> None:
         """Open the port when a task of this node listens elsewhere. Without other nodes there is
         nobody else to forward to, so the task may take as long as it needs."""
-        here = [one for one in self.forward.targets if self.around.is_here(one)]
+        here = [one for one in self.forward.targets if self.callbacks.is_here(one)]
         waited = self.loop.now - began
-        if self._listeners or self.is_closed or (self.around.is_standalone and not here):
+        if self._listeners or self.is_closed or (self.callbacks.is_standalone and not here):
             self._is_opening = False
             return
-        if not here or (waited >= FIRST_S and not self.around.is_standalone):
+        if not here or (waited >= FIRST_LISTEN_S and not self.callbacks.is_standalone):
             self.open()
             return
 
-        def found(place: Place | None) -> None:
+        def found(place: HostPort | None) -> None:
             if place is None:
-                pause = min(max(RETRY_S, waited / 20), TAKEN_S)
-                self.loop.later(pause, lambda: self._find_first(began))
+                pause = min(max(RETRY_S, waited / 20), REBIND_S)
+                self.loop.call_later(pause, lambda: self._open_after_task_listens(began))
             elif occupies(place, self.port):
                 self._is_opening = False  # the task answers clients itself
-                self.loop.later(TAKEN_S, self._open_soon)
+                self.loop.call_later(REBIND_S, self._open_soon)
             else:
                 self.open()
 
-        self.around.locate(StreamRequest(here[0].task_id, here[0].port, self.port.protocol), found)
+        self.callbacks.locate(
+            StreamRequest(here[0].task_id, here[0].port, self.port.protocol), found
+        )
 
     def _stop_listening(self) -> None:
         for listener in self._listeners:

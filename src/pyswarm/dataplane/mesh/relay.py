@@ -13,20 +13,20 @@ from collections.abc import Callable
 from contextlib import suppress
 from os import read, write
 
-from pyswarm.dataplane.mesh.loop import IN, OUT, READ_BYTES, SCARCE_BYTES, PollLoop
+from pyswarm.dataplane.mesh.loop import CONGESTED_READ_BYTES, IN, OUT, READ_BYTES, PollLoop
 
 IDLE_S = 900.0
 """The idle timeout of a connection, the same as in the kernel's own load balancer (IPVS)."""
 
 STALL_S = 60.0  # the timeout for a reader that accepts none of its waiting data
 
-CROWDED_IDLE_S, SCARCE_STALL_S = 60.0, 5.0
+CROWDED_IDLE_S, CONGESTED_STALL_S = 60.0, 5.0
 """The same timeouts while no more clients can be accepted, and while too much data waits for slow
 readers: clients that send or read nothing must not keep others out for long."""
 
 SWEEP_S = 5.0  # the interval between searches for such connections
 
-SMALL_BYTES = SCARCE_BYTES
+SMALL_BYTES = CONGESTED_READ_BYTES
 """Messages below this size are read as new bytes, which costs less than a view of the shared
 buffer."""
 
@@ -40,16 +40,16 @@ class RelayEnd:
         "events",
         "fd",
         "has_ended",
+        "is_bulk",
         "is_finished",
         "loop",
         "other",
         "relay",
-        "rest",
         "room",
         "send",
-        "sends_much",
         "since",
         "sock",
+        "unsent",
     )
     relay: Relay
     other: RelayEnd
@@ -65,16 +65,16 @@ class RelayEnd:
         self.events: int = 0
         self.has_ended: bool = False  # the peer sends nothing more
         self.is_finished: bool = False  # the sending direction has been shut down
-        self.sends_much: bool = False  # the last read brought more than a small message
-        self.rest: bytes = b""  # data that the socket has not accepted yet
+        self.is_bulk: bool = False  # the last read brought more than a small message
+        self.unsent: bytes = b""  # data that the socket has not accepted yet
         self.room: int = READ_BYTES  # how much may be sent at once
-        self.since: float = 0.0  # when the socket last accepted some of ``rest``
+        self.since: float = 0.0  # when the socket last accepted some of ``unsent``
 
     def ready(self, event: int) -> None:
         """Handle an event of the loop. Most are a small message that the other side takes at once:
         that needs two system calls and no other call."""
         other = self.other
-        is_usual = event == IN == self.events and not (self.sends_much or other.rest)
+        is_usual = event == IN == self.events and not (self.is_bulk or other.unsent)
         if not is_usual or other.room < SMALL_BYTES:
             self.handle(event)
             return
@@ -85,25 +85,25 @@ class RelayEnd:
         except OSError:
             self.relay.close()
             return
-        self.relay.at = self.loop.now
+        self.relay.last_active_at = self.loop.now
         if not data:
             self.end()
             return
-        self.sends_much = len(data) == SMALL_BYTES
+        self.is_bulk = len(data) == SMALL_BYTES
         if type(other) is not RelayEnd:
             other.put(data)
             return
         try:
             if (sent := write(other.fd, data)) < len(data):
-                other._keep(data[sent:])
+                other._buffer_unsent(data[sent:])
         except BlockingIOError:
-            other._keep(data)
+            other._buffer_unsent(data)
         except OSError:
             self.relay.close()
 
     def handle(self, event: int) -> None:
         """Handle any event."""
-        if event & OUT and self.rest:
+        if event & OUT and self.unsent:
             self._flush()
         if self.events & IN:
             if event & ~OUT:
@@ -113,7 +113,7 @@ class RelayEnd:
 
     def pump(self) -> None:
         """Forward the available data to the other side."""
-        if self.sends_much and self.splice():
+        if self.is_bulk and self.splice():
             return
         relay, window = self.relay, self.loop.window
         try:
@@ -123,7 +123,7 @@ class RelayEnd:
         except OSError:
             relay.close()
             return
-        relay.at, self.sends_much = self.loop.now, size >= SMALL_BYTES
+        relay.last_active_at, self.is_bulk = self.loop.now, size >= SMALL_BYTES
         if size:
             self.other.put(window[:size])
         else:
@@ -132,11 +132,11 @@ class RelayEnd:
     def splice(self) -> bool:
         """Forward the available data inside the kernel; return False if none came that way."""
         loop, other = self.loop, self.other
-        if loop.pipe is None or type(other) is not RelayEnd or other.rest:
+        if loop.pipe is None or type(other) is not RelayEnd or other.unsent:
             return False
         size, rest = loop.pipe.move(self.fd, other.fd, len(loop.window))
         if size:
-            self.relay.at, self.sends_much = loop.now, size >= SMALL_BYTES
+            self.relay.last_active_at, self.is_bulk = loop.now, size >= SMALL_BYTES
         if rest:
             other.put(rest)
         return size > 0
@@ -144,7 +144,7 @@ class RelayEnd:
     def put(self, data: Bytes) -> None:
         """Send data to this side's peer."""
         sent = 0
-        if not self.rest:
+        if not self.unsent:
             try:
                 sent = self.send(data)
             except BlockingIOError:
@@ -154,33 +154,33 @@ class RelayEnd:
                 return
             if sent == len(data):
                 return
-        self._keep(bytes(data[sent:]))
+        self._buffer_unsent(bytes(data[sent:]))
 
-    def _keep(self, rest: bytes) -> None:
+    def _buffer_unsent(self, rest: bytes) -> None:
         """Keep data that the socket did not accept, and stop reading the other side meanwhile."""
-        if not self.rest:
+        if not self.unsent:
             self.since = self.loop.now
-        self.rest += rest
-        self.loop.waits(len(rest))
+        self.unsent += rest
+        self.loop.count_waiting(len(rest))
         self.wait_for(self.events | OUT)
         self.other.wait_for(self.other.events & ~IN)
 
     def _flush(self) -> None:
         try:
-            sent = self.send(self.rest)
+            sent = self.send(self.unsent)
         except BlockingIOError:
             return
         except OSError:
             self.relay.close()
             return
-        self.loop.waits(-sent)
-        self.rest = self.rest[sent:]
-        self.since = self.relay.at = self.loop.now
-        if self.rest:
+        self.loop.count_waiting(-sent)
+        self.unsent = self.unsent[sent:]
+        self.since = self.relay.last_active_at = self.loop.now
+        if self.unsent:
             return
         self.wait_for(self.events & ~OUT)
         if self.is_finished:
-            self._end_if_over()
+            self._close_if_done()
         elif self.other.has_ended:
             self.finish()
         else:
@@ -190,17 +190,17 @@ class RelayEnd:
         """Handle the end of this peer's data."""
         self.has_ended = True
         self.wait_for(self.events & ~IN)
-        if not self.other.rest:
+        if not self.other.unsent:
             self.other.finish()
 
     def finish(self) -> None:
         """Signal the end of the stream to this peer."""
         self.is_finished = True
         self.shut_down_sending()
-        self._end_if_over()
+        self._close_if_done()
 
-    def _end_if_over(self) -> None:
-        if self.has_ended and not self.rest:
+    def _close_if_done(self) -> None:
+        if self.has_ended and not self.unsent:
             self.relay.close(is_clean=True)
 
     def shut_down_sending(self) -> None:
@@ -230,11 +230,11 @@ class RelayEnd:
 class Relay:
     """A client and a task. ``on_end`` is called once, when both sides are released."""
 
-    __slots__ = ("at", "client", "is_open", "loop", "on_end", "task")
+    __slots__ = ("client", "is_open", "last_active_at", "loop", "on_end", "task")
 
     def __init__(self, client: RelayEnd, task: RelayEnd, on_end: Callable[[Relay], None]) -> None:
         self.loop: PollLoop = client.loop
-        self.at: float = self.loop.now  # when a byte last came
+        self.last_active_at: float = self.loop.now  # when a byte last came
         self.on_end: Callable[[Relay], None] = on_end
         self.is_open: bool = True
         self.client: RelayEnd = client
@@ -242,15 +242,15 @@ class Relay:
         client.other, task.other = task, client
         for side in (client, task):
             side.relay = self
-            side.wait_for(IN | OUT if side.rest else IN)
+            side.wait_for(IN | OUT if side.unsent else IN)
 
     def is_stale(self) -> bool:
         """Return whether the relay was idle, or one side has not read, for too long."""
         loop = self.loop
-        stall = SCARCE_STALL_S if loop.is_scarce else STALL_S
-        if any(one.rest and loop.now - one.since > stall for one in (self.client, self.task)):
+        stall = CONGESTED_STALL_S if loop.is_congested else STALL_S
+        if any(one.unsent and loop.now - one.since > stall for one in (self.client, self.task)):
             return True
-        return loop.now - self.at > (CROWDED_IDLE_S if loop.is_full else IDLE_S)
+        return loop.now - self.last_active_at > (CROWDED_IDLE_S if loop.is_full else IDLE_S)
 
     def close(self, *, is_clean: bool = False) -> None:
         """End both sides now."""
@@ -259,8 +259,8 @@ class Relay:
         self.is_open = False
         for side in (self.client, self.task):
             side.wait_for(0)
-            if side.rest:
-                self.loop.waits(-len(side.rest))
+            if side.unsent:
+                self.loop.count_waiting(-len(side.unsent))
         for side in (self.client, self.task):
-            side.release(is_clean and not side.rest)
+            side.release(is_clean and not side.unsent)
         self.on_end(self)

@@ -26,7 +26,7 @@ BACKLOG = 4096  # clients that the kernel queues until they are accepted
 
 _UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
-Place = tuple[str, int]  # an address and a port
+HostPort = tuple[str, int]  # an address and a port
 
 Done = Callable[[socket.socket | None], None]
 
@@ -75,33 +75,33 @@ def _bind(sock: socket.socket, host: str, port: int) -> None:
         sock.listen(BACKLOG)
 
 
-def connect(loop: PollLoop, place: Place, done: Done) -> None:
-    """Connect to ``place`` and call ``done`` with the socket, or with None if that fails."""
+def connect(loop: PollLoop, target: HostPort, done: Done) -> None:
+    """Connect to ``target`` and call ``done`` with the socket, or with None if that fails."""
     try:
-        sock, host = open_socket(loop, place[0], socket.SOCK_STREAM)
+        sock, host = open_socket(loop, target[0], socket.SOCK_STREAM)
     except OSError:
         done(None)
         return
     sock.setblocking(False)
-    send_at_once(sock)
+    disable_buffering(sock)
     with suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNREAD_BYTES_MAX)
-    if sock.connect_ex((host, place[1])) not in _IN_PROGRESS or _is_connected(sock):
-        _answer(sock, done)  # a connection within one host is established at once
+    if sock.connect_ex((host, target[1])) not in _IN_PROGRESS or _is_connected(sock):
+        _finish_connect(sock, done)  # a connection within one host is established at once
         return
     fd, waits = sock.fileno(), [True]
 
-    def over(_: int = 0) -> None:
+    def on_ready(_: int = 0) -> None:
         if waits:
             waits.clear()
             loop.forget(fd)
-            _answer(sock, done)
+            _finish_connect(sock, done)
 
-    loop.watch(fd, OUT, over)
-    loop.later(CONNECT_S, over)
+    loop.watch(fd, OUT, on_ready)
+    loop.call_later(CONNECT_S, on_ready)
 
 
-def send_at_once(sock: socket.socket) -> None:
+def disable_buffering(sock: socket.socket) -> None:
     """Disable Nagle's algorithm, and limit the unsent data that the kernel buffers."""
     with suppress(OSError):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -109,7 +109,7 @@ def send_at_once(sock: socket.socket) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, _UNSENT, UNSENT_BYTES_MAX)
 
 
-def _answer(sock: socket.socket, done: Done) -> None:
+def _finish_connect(sock: socket.socket, done: Done) -> None:
     if _is_connected(sock):
         done(sock)
     else:

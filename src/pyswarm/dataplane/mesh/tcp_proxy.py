@@ -11,28 +11,36 @@ from collections.abc import Sequence
 from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.proxy import REFUSED_S, RETRY_S, UNREACHED_S, Proxy, ProxyCallbacks
+from pyswarm.dataplane.mesh.proxy import (
+    AVOID_REFUSED_S,
+    AVOID_UNREACHABLE_S,
+    RETRY_S,
+    Proxy,
+    ProxyCallbacks,
+)
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import Place, connect, send_at_once
+from pyswarm.dataplane.mesh.sockets import HostPort, connect, disable_buffering
 from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.ioutil import fork
 from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import proxy_header
 
-PATIENCE_S = 10.0
+TASK_WAIT_S = 10.0
 """How long a client waits for a task: a task that has just started may not listen yet."""
 
 ACCEPTS_PER_EVENT = 64  # clients accepted before other sockets get their turn
 
-CALLS_MAX = 256
+PENDING_MAX = 256
 """Clients that wait for a task at once. More would overflow the task's own backlog and be refused,
 so they stay in the backlog of the published port."""
 
-FULL_S = 0.5  # the pause in accepting clients when this process can open no more files
-FULL = "too many connections for the open files that this process may have (ulimit -n)"
-ROOM = "further clients wait; raise the limit (ulimit -Hn, or LimitNOFILE= of a systemd unit)"
+ACCEPT_PAUSE_S = 0.5  # the pause in accepting clients when this process can open no more files
+TOO_MANY_FILES = "too many connections for the open files that this process may have (ulimit -n)"
+TOO_MANY_FILES_HINT = (
+    "further clients wait; raise the limit (ulimit -Hn, or LimitNOFILE= of a systemd unit)"
+)
 
-_NO_ROOM = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_EXHAUSTED_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 class TcpProxy(Proxy):
@@ -43,24 +51,24 @@ class TcpProxy(Proxy):
     def __init__(
         self,
         loop: PollLoop,
-        around: ProxyCallbacks,
+        callbacks: ProxyCallbacks,
         hosts: Sequence[str],
         port: Port,
         *,
         is_published: bool = True,
     ) -> None:
-        super().__init__(loop, around, hosts, port, is_published=is_published)
-        self.places: dict[str, Place] = {}  # task of this node → where it listens
-        self.calls: dict[PendingClient, None] = {}  # clients that wait for a task
+        super().__init__(loop, callbacks, hosts, port, is_published=is_published)
+        self.places: dict[str, HostPort] = {}  # task of this node → where it listens
+        self.pending_clients: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
         self._is_busy = False  # whether accepting pauses because CALLS_MAX clients wait
-        loop.later(SWEEP_S, self._sweep)
+        loop.call_later(SWEEP_S, self._sweep)
 
     def end(self) -> None:
         """End all connections at once."""
         self.close()
-        for call in list(self.calls):
-            call.give_up()
+        for pending in list(self.pending_clients):
+            pending.give_up()
         for relay in list(self.relays):
             relay.close()
 
@@ -71,30 +79,30 @@ class TcpProxy(Proxy):
 
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_EVENT):
-            if len(self.calls) >= CALLS_MAX:
+            if len(self.pending_clients) >= PENDING_MAX:
                 self._is_busy = True
                 for one in self._listeners:
                     self.loop.forget(one.fileno())
                 return
             if self.loop.is_full:
-                self._pause(listener, FULL, ROOM)
+                self._pause(listener, TOO_MANY_FILES, TOO_MANY_FILES_HINT)
                 return
             try:
                 client, _address = listener.accept()
             except OSError as error:
-                if error.errno in _NO_ROOM:
-                    self._pause(listener, error.strerror or str(error), ROOM)
+                if error.errno in _EXHAUSTED_ERRNOS:
+                    self._pause(listener, error.strerror or str(error), TOO_MANY_FILES_HINT)
                 return
             fork.close_on_fork(client).setblocking(False)
-            call = PendingClient(self, client)
-            self.calls[call] = None
-            call.begin()
+            pending = PendingClient(self, client)
+            self.pending_clients[pending] = None
+            pending.begin()
 
     def _pause(self, listener: socket.socket, error: str, hint: str) -> None:
         """Stop accepting for a moment; further clients wait in the kernel's backlog."""
-        self.around.taken(self.port, error, hint)
+        self.callbacks.taken(self.port, error, hint)
         self.loop.forget(listener.fileno())
-        self.loop.later(FULL_S, lambda: self._serve(listener))
+        self.loop.call_later(ACCEPT_PAUSE_S, lambda: self._serve(listener))
 
     def _serve(self, listener: socket.socket) -> None:
         if listener in self._listeners and not self._is_busy:
@@ -103,30 +111,30 @@ class TcpProxy(Proxy):
 
     # -- connections
 
-    def over(self, call: PendingClient) -> None:
-        """Forget a call whose client has found its task or was given up."""
-        self.calls.pop(call, None)
-        if self._is_busy and len(self.calls) < CALLS_MAX // 2:
+    def remove_pending(self, pending: PendingClient) -> None:
+        """Forget a pending client that has found its task or was given up."""
+        self.pending_clients.pop(pending, None)
+        if self._is_busy and len(self.pending_clients) < PENDING_MAX // 2:
             self._is_busy = False
             for listener in self._listeners:
                 self._serve(listener)
 
     def join(self, client: RelayEnd, task: RelayEnd, task_id: str, first: bytes) -> None:
         """Join a client and its task; the task receives ``first`` before the client's data."""
-        relay = Relay(client, task, self._ended)
+        relay = Relay(client, task, self._on_relay_end)
         self.relays[relay] = task_id
         if first:
             task.put(first)
         client.pump()  # most clients have sent data by now
 
-    def _ended(self, relay: Relay) -> None:
+    def _on_relay_end(self, relay: Relay) -> None:
         self.balancer.ended(self.relays.pop(relay))
 
     def _sweep(self) -> None:
         for relay in [one for one in self.relays if one.is_stale()]:
             relay.close()
         if not self.is_closed or self.relays:
-            self.loop.later(SWEEP_S, self._sweep)
+            self.loop.call_later(SWEEP_S, self._sweep)
 
 
 class PendingClient:
@@ -137,7 +145,7 @@ class PendingClient:
     def __init__(self, proxy: TcpProxy, client: socket.socket) -> None:
         self.proxy: TcpProxy = proxy
         self.client: socket.socket = client
-        self.deadline: float = proxy.loop.now + PATIENCE_S
+        self.deadline: float = proxy.loop.now + TASK_WAIT_S
         self.tried: dict[str, None] = {}
         self.target: Target | None = None
 
@@ -150,56 +158,60 @@ class PendingClient:
                 self.give_up()
             else:
                 self.tried.clear()
-                proxy.loop.later(RETRY_S, self.begin)
-        elif not proxy.around.is_here(target):
-            proxy.around.ask(target, StreamRequest(target.task_id, target.port), self._answered)
+                proxy.loop.call_later(RETRY_S, self.begin)
+        elif not proxy.callbacks.is_here(target):
+            proxy.callbacks.ask(
+                target, StreamRequest(target.task_id, target.port), self._on_answered
+            )
         elif (place := proxy.places.get(target.task_id)) is not None:
-            connect(proxy.loop, place, self._connected)
+            connect(proxy.loop, place, self._on_connected)
         else:
-            proxy.around.locate(StreamRequest(target.task_id, target.port), self._located)
+            proxy.callbacks.locate(StreamRequest(target.task_id, target.port), self._on_located)
 
     def give_up(self) -> None:
         """Close the client's connection, since no task accepts it."""
-        self.proxy.over(self)
+        self.proxy.remove_pending(self)
         self.client.close()
 
     # -- a task of this node
 
-    def _located(self, place: Place | None) -> None:
+    def _on_located(self, place: HostPort | None) -> None:
         assert self.target is not None
         if place is None:
-            self._refused()
+            self._on_refused()
             return
         self.proxy.places[self.target.task_id] = place
-        connect(self.proxy.loop, place, self._connected)
+        connect(self.proxy.loop, place, self._on_connected)
 
-    def _connected(self, task: socket.socket | None) -> None:
+    def _on_connected(self, task: socket.socket | None) -> None:
         assert self.target is not None
         if task is None:
             self.proxy.places.pop(self.target.task_id, None)
-            self._refused()
+            self._on_refused()
         else:
             self._join(RelayEnd(self.proxy.loop, task))
 
     # -- a task of another node
 
-    def _answered(self, stream: TunnelStream | None, is_reached: bool) -> None:
+    def _on_answered(self, stream: TunnelStream | None, is_reached: bool) -> None:
         assert self.target is not None
         if stream is not None:
             self._join(stream)
             return
         if not is_reached:
-            self.proxy.balancer.rest_node(self.target.node_id, self.proxy.loop.now + UNREACHED_S)
-        self._refused()
+            self.proxy.balancer.rest_node(
+                self.target.node_id, self.proxy.loop.now + AVOID_UNREACHABLE_S
+            )
+        self._on_refused()
 
-    # -- either
+    # -- both cases
 
     def _join(self, task: RelayEnd) -> None:
         """Join the client and its task."""
         target, self.target = self.target, None
         assert target is not None
-        self.proxy.over(self)
-        send_at_once(self.client)
+        self.proxy.remove_pending(self)
+        disable_buffering(self.client)
         header = b""
         if self.proxy.forward.proxy_protocol:
             try:
@@ -208,10 +220,10 @@ class PendingClient:
                 pass  # the client has gone already: the relay will notice
         self.proxy.join(RelayEnd(self.proxy.loop, self.client), task, target.task_id, header)
 
-    def _refused(self) -> None:
+    def _on_refused(self) -> None:
         target, self.target = self.target, None
         assert target is not None
-        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + REFUSED_S)
+        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + AVOID_REFUSED_S)
         self.proxy.balancer.ended(target.task_id)
         self.tried[target.task_id] = None
         self.begin()

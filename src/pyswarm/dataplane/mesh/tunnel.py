@@ -27,27 +27,27 @@ import msgpack
 
 from pyswarm.dataplane.mesh.loop import IN, OUT, PollLoop
 from pyswarm.dataplane.mesh.relay import Bytes, RelayEnd
-from pyswarm.dataplane.mesh.sockets import send_at_once
+from pyswarm.dataplane.mesh.sockets import disable_buffering
 from pyswarm.ioutil.channel import RECORD_BYTES, Channel
 
 HEAD = struct.Struct(">II")
 LENGTH_MAX = 2**24 - 1
 
 
-DATA, ASK, YES, NO = range(4)
-END, BREAK = 4, 5  # this side sends no more data; the stream is aborted
-ROOM = 6  # the other side may send more bytes; the frame's length is their number
-QUESTION_MAX = 65_535
+DATA, OPEN, ACCEPT, REJECT = range(4)
+END, RESET = 4, 5  # this side sends no more data; the stream is aborted
+WINDOW = 6  # the other side may send more bytes; the frame's length is their number
+REQUEST_BYTES_MAX = 65_535
 
-FIRST_ROOM = 16 * 1024
+INITIAL_WINDOW = 16 * 1024
 """The first window of a stream: as much as TCP itself lets a new connection send."""
 
-ROOM_MAX = 1024 * 1024  # the largest window: enough for 100 MB/s to a node that is 10 ms away
+WINDOW_MAX = 1024 * 1024  # the largest window: enough for 100 MB/s to a node that is 10 ms away
 
-LARGE = 32 * 1024
+LARGE_FRAME_BYTES = 32 * 1024
 """Frames of this size or more are sent at once, without a copy into a batch."""
 
-ANSWER_S = 3.0  # how long the other node may take to find its task
+ANSWER_TIMEOUT_S = 3.0  # how long the other node may take to find its task
 
 
 @attrs.frozen
@@ -81,42 +81,42 @@ class Tunnel:
         self,
         loop: PollLoop,
         channel: Channel,
-        on_asked: Callable[[TunnelStream, bytes], None] | None = None,
+        on_request: Callable[[TunnelStream, bytes], None] | None = None,
         on_closed: Callable[[], object] = lambda: None,
     ) -> None:
-        """Take over ``channel``, whose TLS handshake is done. Only an end with ``on_asked`` accepts
-        requests, and calls it with each new stream. ``on_closed`` is called once."""
+        """Take over ``channel``, whose TLS handshake is done. Only an end with ``on_request``
+        accepts requests, and calls it with each new stream. ``on_closed`` is called once."""
         assert channel.tls is not None
         self.loop = loop
         self.sock: socket = channel.sock
-        send_at_once(self.sock)
+        disable_buffering(self.sock)
         self.is_open: bool = True
         self.is_blocked: bool = False  # whether the socket's buffer is full
         self.streams: dict[int, TunnelStream] = {}
         self.waiting: dict[TunnelStream, None] = {}
         """Streams that have data to send while the tunnel is blocked."""
         self.since: float = loop.now  # when its last stream ended
-        self._on_asked, self._on_closed = on_asked, on_closed
+        self._on_request, self._on_closed = on_request, on_closed
         self._tls: ssl.SSLObject = channel.tls
         self._incoming, self._outgoing = channel.incoming, channel.outgoing
         self._last = 0
         self._queue: list[bytes] = []
         self._unsent = b""
         self._head = b""
-        self._number, self._kind, self._left = 0, DATA, 0
+        self._number, self._kind, self._missing_bytes = 0, DATA, 0
         """The stream and kind of the frame that is being received, and its missing bytes."""
-        self._word = b""
+        self._request_bytes = b""
         self._fd = self.sock.fileno()
         loop.watch(self._fd, IN, self._ready)
-        loop.post(self._decipher)  # data that arrived with the end of the handshake
+        loop.post(self._decrypt)  # data that arrived with the end of the handshake
 
-    def ask(self, question: StreamRequest, answered: Callable[[bool], None]) -> TunnelStream:
+    def ask(self, request: StreamRequest, answered: Callable[[bool], None]) -> TunnelStream:
         """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
         other end does not answer."""
         self._last += 1
         stream = self.streams[self._last] = TunnelStream(self, self._last)
         stream.on_answer = answered
-        self.send_frame(stream.number, ASK, question.to_bytes())
+        self.send_frame(stream.number, OPEN, request.to_bytes())
         return stream
 
     def close(self) -> None:
@@ -136,7 +136,7 @@ class Tunnel:
         if not self._queue:
             self.loop.at_end_of_turn(self._flush)
         head = HEAD.pack(number, kind << 24 | (len(data) or length))
-        if len(data) < LARGE:
+        if len(data) < LARGE_FRAME_BYTES:
             self._queue.append(head + data if data else head)
         else:
             self._queue.append(head)
@@ -194,9 +194,9 @@ class Tunnel:
             self.close()
             return
         self._incoming.write(window[:size])
-        self._decipher()
+        self._decrypt()
 
-    def _decipher(self) -> None:
+    def _decrypt(self) -> None:
         plain, incoming, tls, size = self.loop.plain, self._incoming, self._tls, 0
         while self.is_open and incoming.pending:  # empty reads cost an exception
             try:
@@ -209,75 +209,75 @@ class Tunnel:
                 self.close()
             size += got
             if len(plain) - size < RECORD_BYTES:
-                self._take(plain[:size])
+                self._parse_frames(plain[:size])
                 size = 0
         if size:
-            self._take(plain[:size])
+            self._parse_frames(plain[:size])
 
-    def _take(self, data: memoryview) -> None:
+    def _parse_frames(self, data: memoryview) -> None:
         at, size, streams = 0, len(data), self.streams
         while at < size and self.is_open:
-            if self._left or self._head or size - at < HEAD.size:
-                at += self._go_on(data[at:])
+            if self._missing_bytes or self._head or size - at < HEAD.size:
+                at += self._continue_frame(data[at:])
                 continue
             number, word = HEAD.unpack_from(data, at)
             at += HEAD.size
             if word <= LENGTH_MAX and at + word <= size:  # a whole frame of data, as most are
                 stream = streams.get(number)
                 if stream is not None:
-                    stream.hear(data[at : at + word])
+                    stream.receive(data[at : at + word])
                 at += word
             else:
-                self._begin(number, word)
+                self._begin_frame(number, word)
 
-    def _go_on(self, data: memoryview) -> int:
+    def _continue_frame(self, data: memoryview) -> int:
         """Read more of an incomplete frame, or of its header; return how many bytes."""
-        if self._left:
-            part = data[: self._left]
-            self._left -= len(part)
-            self._hear(part)
+        if self._missing_bytes:
+            part = data[: self._missing_bytes]
+            self._missing_bytes -= len(part)
+            self._receive_part(part)
             return len(part)
         part = data[: HEAD.size - len(self._head)]
         self._head += part
         if len(self._head) == HEAD.size:
             head, self._head = self._head, b""
-            self._begin(*HEAD.unpack(head))
+            self._begin_frame(*HEAD.unpack(head))
         return len(part)
 
-    def _begin(self, number: int, word: int) -> None:
+    def _begin_frame(self, number: int, word: int) -> None:
         """Handle the head of a frame."""
         kind, length = word >> 24, word & LENGTH_MAX
         stream = self.streams.get(number)
-        if kind == DATA or (kind == ASK and length <= QUESTION_MAX):
-            self._number, self._kind, self._left = number, kind, length
-        elif stream is None and kind in (YES, NO, END, BREAK, ROOM):
+        if kind == DATA or (kind == OPEN and length <= REQUEST_BYTES_MAX):
+            self._number, self._kind, self._missing_bytes = number, kind, length
+        elif stream is None and kind in (ACCEPT, REJECT, END, RESET, WINDOW):
             pass  # the stream has already ended on this side
-        elif stream is not None and kind == ROOM:
-            stream.gain(length)
+        elif stream is not None and kind == WINDOW:
+            stream.grow_window(length)
         elif stream is not None and kind == END:
             stream.end()
-        elif stream is not None and kind == BREAK:
+        elif stream is not None and kind == RESET:
             stream.lost()
-        elif stream is not None and kind in (YES, NO):
-            stream.on_answer(kind == YES)
+        elif stream is not None and kind in (ACCEPT, REJECT):
+            stream.on_answer(kind == ACCEPT)
         else:
             self.close()
 
-    def _hear(self, part: memoryview) -> None:
+    def _receive_part(self, part: memoryview) -> None:
         stream = self.streams.get(self._number)
         if self._kind == DATA:
             if stream is not None:
-                stream.hear(part, is_whole=not self._left)
+                stream.receive(part, is_whole=not self._missing_bytes)
             return
-        self._word += part
-        if self._left:
+        self._request_bytes += part
+        if self._missing_bytes:
             return
-        word, self._word = self._word, b""
-        if self._on_asked is None or stream is not None:
+        word, self._request_bytes = self._request_bytes, b""
+        if self._on_request is None or stream is not None:
             self.close()
             return
         stream = self.streams[self._number] = TunnelStream(self, self._number)
-        self._on_asked(stream, word)
+        self._on_request(stream, word)
 
 
 class TunnelStream(RelayEnd):
@@ -299,14 +299,14 @@ class TunnelStream(RelayEnd):
         """Called if the other end is lost before a relay has begun."""
         self.on_datagram: Callable[[bytes], None] | None = None
         """Set for a UDP flow, and called with each whole frame."""
-        self.room: int = FIRST_ROOM
-        self._window = self._allowed = FIRST_ROOM  # the peer's window, and what is left of it
+        self.room: int = INITIAL_WINDOW
+        self._window = self._allowed = INITIAL_WINDOW  # the peer's window, and what is left of it
         self._part = b""
         self._is_lost = False
         self.is_joined: bool = False  # whether it is a side of a relay
 
     def put(self, data: Bytes) -> None:
-        if self.rest or len(data) >= self.room or self.tunnel.is_blocked:
+        if self.unsent or len(data) >= self.room or self.tunnel.is_blocked:
             super().put(data)
         else:
             self.room -= len(data)
@@ -331,16 +331,16 @@ class TunnelStream(RelayEnd):
         if data and not self.tunnel.is_blocked:
             self.tunnel.send_frame(self.number, DATA, data)
 
-    def gain(self, size: int) -> None:
+    def grow_window(self, size: int) -> None:
         """Enlarge the window by ``size`` bytes, and send waiting data."""
         is_waited_for = not self.room
         self.room += size
-        if self.rest:
+        if self.unsent:
             self._flush()
         elif is_waited_for and not self.other.has_ended:
             self.other.wait_for(self.other.events | IN)
 
-    def hear(self, part: memoryview, *, is_whole: bool = True) -> None:
+    def receive(self, part: memoryview, *, is_whole: bool = True) -> None:
         """Handle the data of a frame, or a part of it."""
         if self.on_datagram is not None:
             self._part += part
@@ -352,30 +352,32 @@ class TunnelStream(RelayEnd):
         if self._allowed < 0 or not self.is_joined or self.has_ended:
             self.tunnel.close()  # the other end violates the protocol
             return
-        self.relay.at = self.loop.now
+        self.relay.last_active_at = self.loop.now
         self.other.put(part)
         if self._allowed <= self._window // 2:
-            self._allow()
+            self._update_window()
 
-    def _allow(self) -> None:
+    def _update_window(self) -> None:
         """Let the other end send more, if the data that it sent is being forwarded."""
         if self.events & IN and self._allowed <= self._window // 2:
-            self._window = FIRST_ROOM if self.loop.is_scarce else min(2 * self._window, ROOM_MAX)
+            self._window = (
+                INITIAL_WINDOW if self.loop.is_congested else min(2 * self._window, WINDOW_MAX)
+            )
             more = self._window - self._allowed
             if more > 0:
                 self._allowed += more
-                self.tunnel.send_frame(self.number, ROOM, length=more)
+                self.tunnel.send_frame(self.number, WINDOW, length=more)
 
     @property
     def is_open(self) -> bool:
         """Whether the stream is still open."""
         return self.number in self.tunnel.streams
 
-    def answer(self, *, is_yes: bool) -> None:
+    def answer(self, *, is_accepted: bool) -> None:
         """Tell the other node whether the task accepts the client."""
-        self.tunnel.send_frame(self.number, YES if is_yes else NO)
-        if not is_yes:
-            self._is_lost = True  # NO has ended the stream: no BREAK is needed
+        self.tunnel.send_frame(self.number, ACCEPT if is_accepted else REJECT)
+        if not is_accepted:
+            self._is_lost = True  # REJECT has ended the stream, so no RESET is needed
             self.drop()
 
     def lost(self) -> None:
@@ -393,16 +395,16 @@ class TunnelStream(RelayEnd):
             self.tunnel.since = self.loop.now
             self.tunnel.waiting.pop(self, None)
             if not self._is_lost:
-                self.tunnel.send_frame(self.number, BREAK)
+                self.tunnel.send_frame(self.number, RESET)
 
     # -- as a side of a relay
 
     def pump(self) -> None:
-        """Do nothing: the tunnel reads the data and calls :meth:`hear`."""
+        """Do nothing: the tunnel reads the data and calls :meth:`receive`."""
 
     def wait_for(self, events: int) -> None:
         self.events, self.is_joined = events, True
-        self._allow()
+        self._update_window()
 
     def shut_down_sending(self) -> None:
         self.tunnel.send_frame(self.number, END)

@@ -9,15 +9,21 @@ from typing import Protocol
 
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import Place, connect
-from pyswarm.dataplane.mesh.tunnel import ANSWER_S, Answered, StreamRequest, Tunnel, TunnelStream
+from pyswarm.dataplane.mesh.sockets import HostPort, connect
+from pyswarm.dataplane.mesh.tunnel import (
+    ANSWER_TIMEOUT_S,
+    Answered,
+    StreamRequest,
+    Tunnel,
+    TunnelStream,
+)
 from pyswarm.dataplane.mesh.udp_proxy import connect_datagrams
 from pyswarm.ioutil.channel import Channel
 from pyswarm.network import Target
 
-FREE_S = 300.0  # how long a tunnel without clients is kept
+IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
 
-Found = Callable[[Place | None], None]
+Found = Callable[[HostPort | None], None]
 
 
 class TunnelCallbacks(Protocol):
@@ -38,131 +44,133 @@ class Tunnels:
     def __init__(self, loop: PollLoop, node: TunnelCallbacks) -> None:
         self.loop = loop
         self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
-        self.places: dict[tuple[str, StreamRequest], Place] = {}
+        self.places: dict[tuple[str, StreamRequest], HostPort] = {}
         """Where those tasks listen, by the node that asks; cleared with every change of rules."""
         self._node = node
-        self._to: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
+        self._by_node: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
         self._open: dict[Tunnel, float] = {}
         """All open tunnels, and how long each is kept without clients."""
-        self._dialled: dict[str, list[Callable[[Tunnel | None], None]]] = {}
+        self._dial_waiters: dict[str, list[Callable[[Tunnel | None], None]]] = {}
         """Callbacks that wait for a tunnel to a node."""
-        loop.later(SWEEP_S, self._sweep)
+        loop.call_later(SWEEP_S, self._sweep)
 
     # -- to other nodes
 
-    def ask(self, target: Target, question: StreamRequest, answered: Answered) -> None:
+    def ask(self, target: Target, request: StreamRequest, answered: Answered) -> None:
         """Ask the task's node for a stream to the task."""
 
-        def got(tunnel: Tunnel | None) -> None:
+        def on_tunnel(tunnel: Tunnel | None) -> None:
             if tunnel is None:
                 answered(None, False)
             else:
-                self._ask(tunnel, target, question, answered)
+                self._open_stream(tunnel, target, request, answered)
 
-        if (known := self._to.get(target.node_id)) is not None:
-            got(known)
+        if (known := self._by_node.get(target.node_id)) is not None:
+            on_tunnel(known)
             return
-        waiting = self._dialled.setdefault(target.node_id, [])
-        waiting.append(got)
+        waiting = self._dial_waiters.setdefault(target.node_id, [])
+        waiting.append(on_tunnel)
         if len(waiting) == 1:
-            self._node.dial(target, lambda channel: self._opened(target.node_id, channel))
+            self._node.dial(target, lambda channel: self._on_opened(target.node_id, channel))
 
-    def _opened(self, node_id: str, channel: Channel | None) -> None:
+    def _on_opened(self, node_id: str, channel: Channel | None) -> None:
         tunnel = None
         if channel is not None:
-            tunnel = self._to[node_id] = Tunnel(
+            tunnel = self._by_node[node_id] = Tunnel(
                 self.loop, channel, on_closed=lambda: self._forget(node_id, tunnel)
             )
-            self._open[tunnel] = FREE_S
-        for got in self._dialled.pop(node_id):
-            got(tunnel)
+            self._open[tunnel] = IDLE_TUNNEL_S
+        for on_tunnel in self._dial_waiters.pop(node_id):
+            on_tunnel(tunnel)
 
     def _forget(self, node_id: str, tunnel: Tunnel | None) -> None:
         """Send no more clients through this tunnel."""
         if tunnel is not None and not tunnel.is_open:
             self._open.pop(tunnel, None)
-        if self._to.get(node_id) is tunnel:
-            del self._to[node_id]
+        if self._by_node.get(node_id) is tunnel:
+            del self._by_node[node_id]
 
-    def _ask(
-        self, tunnel: Tunnel, target: Target, question: StreamRequest, answered: Answered
+    def _open_stream(
+        self, tunnel: Tunnel, target: Target, request: StreamRequest, answered: Answered
     ) -> None:
         waits = [True]
 
-        def heard(is_yes: bool, *, is_reached: bool = True) -> None:
+        def on_answer(is_accepted: bool, *, is_reached: bool = True) -> None:
             if not waits:
                 return
             waits.clear()
-            if not is_yes:
+            if not is_accepted:
                 stream.drop()
-            answered(stream if is_yes else None, is_reached)
+            answered(stream if is_accepted else None, is_reached)
 
-        def silent() -> None:
+        def on_timeout() -> None:
             if waits:  # existing clients keep the tunnel; new ones must not wait for it as well
                 self._forget(target.node_id, tunnel)
-                heard(False, is_reached=False)
+                on_answer(False, is_reached=False)
 
-        stream = tunnel.ask(question, heard)
-        stream.on_lost = silent
-        self.loop.later(ANSWER_S, silent)
+        stream = tunnel.ask(request, on_answer)
+        stream.on_lost = on_timeout
+        self.loop.call_later(ANSWER_TIMEOUT_S, on_timeout)
 
     # -- for other nodes
 
     def serve(self, channel: Channel, peer: str) -> None:
         """Serve the node ``peer``, which has opened ``channel`` to reach tasks of this node."""
 
-        def asked(stream: TunnelStream, word: bytes) -> None:
-            self._asked(stream, peer, word)
+        def on_request(stream: TunnelStream, encoded: bytes) -> None:
+            self._on_request(stream, peer, encoded)
 
-        tunnel = Tunnel(self.loop, channel, asked, on_closed=lambda: self._open.pop(tunnel, None))
-        self._open[tunnel] = 2 * FREE_S  # longer, so that the node that opened it ends it
+        tunnel = Tunnel(
+            self.loop, channel, on_request, on_closed=lambda: self._open.pop(tunnel, None)
+        )
+        self._open[tunnel] = 2 * IDLE_TUNNEL_S  # longer, so that the node that opened it ends it
 
-    def _asked(self, stream: TunnelStream, peer: str, word: bytes) -> None:
+    def _on_request(self, stream: TunnelStream, peer: str, encoded: bytes) -> None:
         try:
-            question = StreamRequest.from_bytes(word)
+            request = StreamRequest.from_bytes(encoded)
         except ValueError:
             stream.tunnel.close()
             return
 
-        def found(place: Place | None) -> None:
+        def found(place: HostPort | None) -> None:
             if place is None:
-                self._answer(stream, peer, question, None)
+                self._answer(stream, peer, request, None)
                 return
-            if question.protocol == "udp":
+            if request.protocol == "udp":
                 self._serve_datagrams(stream, place)
                 return
-            self.places[peer, question] = place
-            connect(self.loop, place, lambda sock: self._answer(stream, peer, question, sock))
+            self.places[peer, request] = place
+            connect(self.loop, place, lambda sock: self._answer(stream, peer, request, sock))
 
-        place = self.places.get((peer, question))
+        place = self.places.get((peer, request))
         if place is not None:
             found(place)
         else:
-            self._node.locate(question, found, peer=peer)
+            self._node.locate(request, found, peer=peer)
 
-    def _serve_datagrams(self, stream: TunnelStream, place: Place) -> None:
+    def _serve_datagrams(self, stream: TunnelStream, place: HostPort) -> None:
         way = connect_datagrams(self.loop, place, stream.send_datagram) if stream.is_open else None
         if way is None:
             stream.drop()
             return
         stream.on_datagram, stream.on_lost = way
-        stream.answer(is_yes=True)
+        stream.answer(is_accepted=True)
 
     def _answer(
-        self, stream: TunnelStream, peer: str, question: StreamRequest, task: socket.socket | None
+        self, stream: TunnelStream, peer: str, request: StreamRequest, task: socket.socket | None
     ) -> None:
         if task is None:
-            self.places.pop((peer, question), None)
+            self.places.pop((peer, request), None)
         if not stream.is_open:
             if task is not None:
                 task.close()
             return
-        stream.answer(is_yes=task is not None)
+        stream.answer(is_accepted=task is not None)
         if task is not None:
-            relay = Relay(stream, RelayEnd(self.loop, task), self._ended)
-            self.relays[relay] = question.task_id
+            relay = Relay(stream, RelayEnd(self.loop, task), self._on_relay_end)
+            self.relays[relay] = request.task_id
 
-    def _ended(self, relay: Relay) -> None:
+    def _on_relay_end(self, relay: Relay) -> None:
         self.relays.pop(relay, None)
 
     # -- both
@@ -173,7 +181,7 @@ class Tunnels:
         for tunnel, kept in list(self._open.items()):
             if not tunnel.streams and self.loop.now - tunnel.since > kept:
                 tunnel.close()
-        self.loop.later(SWEEP_S, self._sweep)
+        self.loop.call_later(SWEEP_S, self._sweep)
 
     def end(self) -> None:
         """Close all relays and tunnels at once."""

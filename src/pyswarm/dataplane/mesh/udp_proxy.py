@@ -1,8 +1,9 @@
 """One published UDP port of this node.
 
 All datagrams of a client go to one task, whose answers return to the client. This is a *flow*; it
-ends when it has been idle for :data:`FLOW_S`, or when the task ends. The client's next datagram
-then starts another flow. Datagrams for tasks of other nodes go through tunnels, each as a frame.
+ends when it has been idle for :data:`FLOW_IDLE_S`, or when the task ends. The client's next
+datagram then starts another flow. Datagrams for tasks of other nodes go through tunnels, each as a
+frame.
 """
 
 from __future__ import annotations
@@ -14,20 +15,20 @@ from functools import partial
 from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.proxy import UNREACHED_S, Proxy, ProxyCallbacks
-from pyswarm.dataplane.mesh.sockets import Place, open_socket
+from pyswarm.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, Proxy, ProxyCallbacks
+from pyswarm.dataplane.mesh.sockets import HostPort, open_socket
 from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
 
-FLOW_S = 60.0
+FLOW_IDLE_S = 60.0
 """The idle timeout of a flow; that of Linux's connection tracking is 30 to 120 s."""
 
 FLOWS_MAX = 16_384  # flows of one port at once; a new one replaces the one idle for longest
 SWEEP_S = 5.0  # the interval between searches for idle flows
 DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
 
-EARLY_MAX = 16
+QUEUED_MAX = 16
 """Datagrams of a client that are queued until its task is found; more are dropped, which UDP
 allows."""
 
@@ -35,19 +36,19 @@ allows."""
 class Flow:
     """One client and its task. ``send`` queues datagrams until the task is found."""
 
-    __slots__ = ("at", "close", "early", "has_ended", "send", "target")
+    __slots__ = ("close", "has_ended", "last_active_at", "queued", "send", "target")
 
     def __init__(self, target: Target, at: float) -> None:
         self.target: Target = target
-        self.at: float = at
+        self.last_active_at: float = at
         self.has_ended: bool = False
-        self.early: list[bytes] = []
-        self.send: Callable[[bytes], None] = self._keep
+        self.queued: list[bytes] = []
+        self.send: Callable[[bytes], None] = self._enqueue
         self.close: Callable[[], None] = lambda: None
 
-    def _keep(self, data: bytes) -> None:
-        if len(self.early) < EARLY_MAX:
-            self.early.append(data)
+    def _enqueue(self, data: bytes) -> None:
+        if len(self.queued) < QUEUED_MAX:
+            self.queued.append(data)
 
     def found(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
         """Set the path to the task, and send the queued datagrams; close it if the flow has ended
@@ -56,7 +57,7 @@ class Flow:
             close()
             return
         self.send, self.close = send, close
-        early, self.early = self.early, []
+        early, self.queued = self.queued, []
         for data in early:
             send(data)
 
@@ -69,15 +70,15 @@ class UdpProxy(Proxy):
     def __init__(
         self,
         loop: PollLoop,
-        around: ProxyCallbacks,
+        callbacks: ProxyCallbacks,
         hosts: Sequence[str],
         port: Port,
         *,
         is_published: bool = True,
     ) -> None:
-        super().__init__(loop, around, hosts, port, is_published=is_published)
+        super().__init__(loop, callbacks, hosts, port, is_published=is_published)
         self.flows: dict[tuple[socket.socket, Address], Flow] = {}
-        loop.later(SWEEP_S, self._sweep)
+        loop.call_later(SWEEP_S, self._sweep)
 
     def close(self) -> None:
         """Close the port and end all flows at once, since UDP has no end of a connection."""
@@ -91,60 +92,62 @@ class UdpProxy(Proxy):
             self._drop(key)
 
     def _serve(self, listener: socket.socket) -> None:
-        self.loop.watch(listener.fileno(), IN, partial(self._take, listener))
+        self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
 
     # -- datagrams
 
-    def _take(self, sock: socket.socket, _: int) -> None:
+    def _receive(self, sock: socket.socket, _: int) -> None:
         for _ in range(DATAGRAMS_PER_EVENT):
             try:
                 data, client = sock.recvfrom(65_535)
             except OSError:
                 return
-            flow = self.flows.get((sock, client)) or self._begin(sock, client)
+            flow = self.flows.get((sock, client)) or self._start_flow(sock, client)
             if flow is not None:
-                flow.at = self.loop.now
+                flow.last_active_at = self.loop.now
                 flow.send(data)
 
-    def _begin(self, sock: socket.socket, client: Address) -> Flow | None:
+    def _start_flow(self, sock: socket.socket, client: Address) -> Flow | None:
         target = self.balancer.choose(now=self.loop.now)
         if target is None:
             return None
         if len(self.flows) >= FLOWS_MAX:
-            self._drop(min(self.flows, key=lambda key: self.flows[key].at))
+            self._drop(min(self.flows, key=lambda key: self.flows[key].last_active_at))
         flow = self.flows[sock, client] = Flow(target, self.loop.now)
         if self.forward.proxy_protocol:
             flow.send(proxy_header(client, sock.getsockname(), datagram=True))
         question = StreamRequest(target.task_id, target.port, "udp")
 
         def answer(data: bytes) -> None:
-            flow.at = self.loop.now
+            flow.last_active_at = self.loop.now
             with suppress(OSError):
                 sock.sendto(data, client)
 
         def lost() -> None:
-            self.balancer.rest(target.task_id, self.loop.now + UNREACHED_S)
+            self.balancer.rest(target.task_id, self.loop.now + AVOID_UNREACHABLE_S)
             if self.flows.get((sock, client)) is flow:
                 self._drop((sock, client))
 
         def answered(stream: TunnelStream | None, is_reached: bool) -> None:
             if stream is None:
                 if not is_reached:
-                    self.balancer.rest_node(target.node_id, self.loop.now + UNREACHED_S)
+                    self.balancer.rest_node(target.node_id, self.loop.now + AVOID_UNREACHABLE_S)
                 lost()
                 return
             stream.on_datagram, stream.on_lost = answer, lost
             flow.found(stream.send_datagram, stream.drop)
 
-        if self.around.is_here(target):
-            self.around.locate(question, lambda place: self._located(place, flow, answer, lost))
+        if self.callbacks.is_here(target):
+            self.callbacks.locate(
+                question, lambda place: self._on_located(place, flow, answer, lost)
+            )
         else:
-            self.around.ask(target, question, answered)
+            self.callbacks.ask(target, question, answered)
         return flow
 
-    def _located(
+    def _on_located(
         self,
-        place: Place | None,
+        place: HostPort | None,
         flow: Flow,
         answer: Callable[[bytes], None],
         lost: Callable[[], None],
@@ -162,15 +165,15 @@ class UdpProxy(Proxy):
         flow.close()
 
     def _sweep(self) -> None:
-        old = self.loop.now - FLOW_S
-        for key in [key for key, flow in self.flows.items() if flow.at < old]:
+        old = self.loop.now - FLOW_IDLE_S
+        for key in [key for key, flow in self.flows.items() if flow.last_active_at < old]:
             self._drop(key)
         if not self.is_closed:
-            self.loop.later(SWEEP_S, self._sweep)
+            self.loop.call_later(SWEEP_S, self._sweep)
 
 
 def connect_datagrams(
-    loop: PollLoop, place: Place, answer: Callable[[bytes], None]
+    loop: PollLoop, place: HostPort, answer: Callable[[bytes], None]
 ) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
     """Return functions that send to a task of this host and that end the flow, or None. ``answer``
     receives the task's datagrams.
@@ -182,7 +185,7 @@ def connect_datagrams(
     except OSError:
         return None
 
-    def hear(_: int) -> None:
+    def on_readable(_: int) -> None:
         for _ in range(DATAGRAMS_PER_EVENT):
             try:
                 data = sock.recv(65_535)
@@ -199,5 +202,5 @@ def connect_datagrams(
             loop.forget(sock.fileno())
             sock.close()
 
-    loop.watch(sock.fileno(), IN, hear)
+    loop.watch(sock.fileno(), IN, on_readable)
     return send, close

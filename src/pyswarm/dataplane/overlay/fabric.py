@@ -45,7 +45,7 @@ TASK_SETTINGS = {
 }
 """A task has all ports of its namespace to itself, so those below 1024 need no privilege."""
 
-LISTED_AGAIN = 20
+DUMP_ATTEMPTS = 20
 """The attempts to read a list that changes meanwhile. A thousand addresses take milliseconds."""
 
 ALIAS = "pyswarm"  # marks the interfaces that a node gives to tasks
@@ -164,9 +164,9 @@ class Fabric:
         the kernel may not have removed yet. Return the names of the others, such as an engine's."""
         others = []
         with namespaces.inside(namespace), IPRoute() as links:
-            for link in whole(links.get_links):
+            for link in dump_consistently(links.get_links):
                 if link.get("ifalias") == ALIAS and name in ("", link.get("ifname")):
-                    _ignoring(errno.ENODEV, links.link, "del", index=link["index"])
+                    _ignore_errno(errno.ENODEV, links.link, "del", index=link["index"])
                 else:
                     others.append(link.get("ifname"))
         return others
@@ -174,7 +174,7 @@ class Fabric:
     def unplug(self, ports: Iterable[int]) -> None:
         """Remove the interfaces of a task, even if a process still holds its namespace."""
         for index in ports:
-            _ignoring(errno.ENODEV, self.links.link, "del", index=index)
+            _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
 
     # -- inside
 
@@ -184,40 +184,43 @@ class Fabric:
         match rule:
             case Tunnels():
                 if self._tunnels is None:
-                    mtu = self._host_mtu(self._on_host, rule.host) - tunnels.BYTES[":" in rule.host]
+                    mtu = (
+                        self._host_mtu(self._on_host, rule.host)
+                        - tunnels.OVERHEAD_BYTES[":" in rule.host]
+                    )
                     places = self.links, self._on_host, self.namespace
                     self._tunnels = tunnels.WireGuardInterface(rule, self._key, *places, mtu)
                     namespaces.close_sockets_on_fork(self.namespace)
-                self._tunnels.share(rule.secret)
+                self._tunnels.set_secret(rule.secret)
             case Peer():
                 if self._tunnels is not None:
-                    self._tunnels.meet(rule)
+                    self._tunnels.add_peer(rule)
             case Segment():
                 if rule.network_id not in self._segments:
                     self._add_segment(rule)
             case OwnAddress() if rule.network_id in self._segments:
-                self._own("replace", rule)
+                self._change_own_address("replace", rule)
             case Neighbour() if rule.network_id in self._segments:
-                self._meet("replace", "replace", rule)
+                self._change_neighbour("replace", "replace", rule)
 
     def _remove(self, rule: Rule) -> None:
         match rule:
             case Peer():
                 if self._tunnels is not None:
-                    self._tunnels.part(rule)
+                    self._tunnels.remove_peer(rule)
             case OwnAddress():
                 if rule.network_id in self._segments:
-                    _ignoring(errno.EADDRNOTAVAIL, self._own, "del", rule)
+                    _ignore_errno(errno.EADDRNOTAVAIL, self._change_own_address, "del", rule)
             case Neighbour():
                 if rule.network_id in self._segments:
-                    _ignoring(errno.ENOENT, self._meet, "del", "del", rule)
+                    _ignore_errno(errno.ENOENT, self._change_neighbour, "del", "del", rule)
 
     def _remove_segment(self, rule: Segment, *, keeps_bridge: bool) -> None:
         """Remove a segment. ``keeps_bridge`` keeps its bridge, to which tasks may be attached."""
         name = _bridge(rule)
         for link in (_tunnel(rule),) if keeps_bridge else (_tunnel(rule), name):
             if (index := self._indexes.pop(link, 0)) != 0:
-                _ignoring(errno.ENODEV, self.links.link, "del", index=index)
+                _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
         self._segments.pop(rule.network_id, None)
         if not keeps_bridge:
             filters.apply(filters.forwarding_script(name, is_on=False))
@@ -228,7 +231,7 @@ class Fabric:
         mtu = min(self._host_mtu(links, rule.host) - VXLAN_BYTES[is_long], rule.mtu or MTU_MAX)
         bridge, tunnel = _bridge(rule), _tunnel(rule)
         if index := self._indexes.pop(tunnel, 0):  # an earlier attempt has failed halfway
-            _ignoring(errno.ENODEV, self.links.link, "del", index=index)
+            _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
         # The link is made from the host's namespace, which sends and receives its packets, but
         # directly in this namespace, so that it never appears on the host.
         links.link(
@@ -258,15 +261,15 @@ class Fabric:
         filters.apply(filters.forwarding_script(bridge, is_on=True))
         self._segments[rule.network_id] = rule
 
-    def _own(self, verb: str, rule: OwnAddress) -> None:
+    def _change_own_address(self, action: str, rule: OwnAddress) -> None:
         """Add or remove an address of the node itself."""
         index = self._indexes[_bridge(self._segments[rule.network_id])]
         plain, _, prefix = rule.address.partition("/")
-        if verb != "del" and rule.mac:
+        if action != "del" and rule.mac:
             self.links.link("set", index=index, address=rule.mac)
-        self.links.addr(verb, index=index, address=plain, prefixlen=int(prefix))
+        self.links.addr(action, index=index, address=plain, prefixlen=int(prefix))
 
-    def _meet(self, bridging: str, resolving: str, rule: Neighbour) -> None:
+    def _change_neighbour(self, bridging: str, resolving: str, rule: Neighbour) -> None:
         """Add or remove a neighbour's forwarding entry, and its addresses' ARP or NDP entries."""
         index = self._indexes[_tunnel(self._segments[rule.network_id])]
         self.links.fdb(
@@ -278,9 +281,11 @@ class Fabric:
 
     def _host_mtu(self, links: IPRoute, host: str) -> int:
         """Return the MTU of the interface with this address, or else of the default route."""
-        found = [one.get("index") for one in whole(lambda: links.get_addr(address=host))]
+        found = [
+            one.get("index") for one in dump_consistently(lambda: links.get_addr(address=host))
+        ]
         if not found:
-            found = [one.get("oif") for one in whole(links.get_default_routes)]
+            found = [one.get("oif") for one in dump_consistently(links.get_default_routes)]
         for index in found:
             if index:
                 return int(links.get_links(index)[0].get("mtu"))
@@ -294,10 +299,10 @@ class Fabric:
             return IPRoute()
 
 
-def whole(ask: Callable[[], Iterable[Any]]) -> list[Any]:
+def dump_consistently(ask: Callable[[], Iterable[Any]]) -> list[Any]:
     """Return the kernel's complete list. The kernel sends long lists in parts, and marks one that
     changed meanwhile (``NLM_F_DUMP_INTR``): then it is read again, as in Docker."""
-    for _ in range(LISTED_AGAIN):
+    for _ in range(DUMP_ATTEMPTS):
         with suppress(NetlinkDumpInterrupted):
             return list(ask())
     return list(ask())
@@ -325,7 +330,7 @@ def _configure(links: IPRoute, plug: TaskInterface) -> None:
         links.route("replace", dst="default", gateway=plug.gateway, oif=index)
 
 
-def _ignoring(number: int, function: Any, *words: Any, **fields: Any) -> None:
+def _ignore_errno(number: int, function: Any, *words: Any, **fields: Any) -> None:
     """Call ``function``, and ignore the kernel's error ``number``: there was nothing to do."""
     try:
         function(*words, **fields)

@@ -56,7 +56,7 @@ def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
     kept = {one.address for one in new}
     for one in gone:
         if one.address not in kept:
-            table, chain = _places(one.address)
+            table, chain = _map_and_chain(one.address)
             lines += [  # added first, since an earlier attempt may have removed them already
                 f"add chain inet pyswarm {chain}",
                 f"add element inet pyswarm {table} {{ {one.address} : goto {chain} }}",
@@ -65,7 +65,7 @@ def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
                 f"delete chain inet pyswarm {chain}",
             ]
     for one in new:
-        table, chain = _places(one.address)
+        table, chain = _map_and_chain(one.address)
         lines += [f"add chain inet pyswarm {chain}", f"flush chain inet pyswarm {chain}"]
         if one.targets:
             family = "ip" if table == "services4" else "ip6"
@@ -169,6 +169,6 @@ def _nft(*words: str, script: str = "") -> str:
     return done.stdout
 
 
-def _places(address: str) -> tuple[str, str]:
+def _map_and_chain(address: str) -> tuple[str, str]:
     found = ip_address(address)
     return f"services{found.version}", f"to_{found.packed.hex()}"

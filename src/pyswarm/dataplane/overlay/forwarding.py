@@ -15,7 +15,7 @@ from contextlib import suppress
 from pyroute2 import IPRoute
 
 from pyswarm.dataplane.overlay import filters, namespaces
-from pyswarm.dataplane.overlay.fabric import whole
+from pyswarm.dataplane.overlay.fabric import dump_consistently
 
 FORWARDING = "ipv4/ip_forward"
 REDIRECTS = "ipv4/conf/all/accept_redirects"  # the kernel resets it whenever forwarding changes
@@ -61,7 +61,7 @@ def _links() -> list[tuple[int, str, str | None]]:
     with IPRoute() as links:
         return [
             (link["index"], link.get("ifname"), link.get(("linkinfo", "kind")))
-            for link in whole(links.get_links)
+            for link in dump_consistently(links.get_links)
         ]
 
 

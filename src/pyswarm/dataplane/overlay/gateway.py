@@ -22,7 +22,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm.dataplane.dns.resolvconf import ResolvFile
 from pyswarm.dataplane.overlay import filters, forwarding, namespaces
-from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface, whole
+from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface, dump_consistently
 from pyswarm.dataplane.overlay.gateway_subnet import PREFIX, configured_pools, free_subnet
 from pyswarm.ipam import Subnet
 from pyswarm.network.overlay import mac_of
@@ -36,7 +36,7 @@ class Gateway:
     def __init__(self, fabric: Fabric, node_id: str, peers: Iterable[str] = ()) -> None:
         self._fabric = fabric
         self.name: str = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
-        self._left_out: dict[int, None] = {}
+        self._untracked_ports: dict[int, None] = {}
         fabric.add_bridge(BRIDGE)
         with namespaces.inside(fabric.host), IPRoute() as links:
             # The kernel removes the link of this node's last run only some time after a kill.
@@ -45,7 +45,7 @@ class Gateway:
                     links.link("del", index=index)
             filters.sweep()
             pools = configured_pools(os.environ)
-            used = _used(links, peers)
+            used = _used_networks(links, peers)
             self._subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
             peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
             links.link("add", ifname=self.name, kind="veth", peer=peer)
@@ -57,10 +57,10 @@ class Gateway:
         fabric.adopt(UPLINK, BRIDGE)
 
     def plug(
-        self, name: str, address: str, *, leads_out: bool, more: Iterable[str] = ()
+        self, name: str, address: str, *, has_default_route: bool, more: Iterable[str] = ()
     ) -> TaskInterface:
         """Return a task's interface, with its leased ``address`` and ``more`` addresses."""
-        gateway = self._subnet.gateway if leads_out else ""
+        gateway = self._subnet.gateway if has_default_route else ""
         addresses = (f"{address}/{PREFIX}", *more)
         return TaskInterface(
             BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True
@@ -74,13 +74,13 @@ class Gateway:
         """Free the address of an ended task."""
         self._subnet.release(address)
 
-    def leave_out(self, ports: Iterable[int]) -> None:
+    def exempt_from_tracking(self, ports: Iterable[int]) -> None:
         """Exempt packets between hosts to these UDP ports from connection tracking."""
-        new = [one for one in dict.fromkeys(ports) if one not in self._left_out]
+        new = [one for one in dict.fromkeys(ports) if one not in self._untracked_ports]
         if new:
             with namespaces.inside(self._fabric.host):
                 filters.apply("\n".join(filters.notrack_script(self.name, one) for one in new))
-            self._left_out.update(dict.fromkeys(new))
+            self._untracked_ports.update(dict.fromkeys(new))
 
     def close(self) -> None:
         """Remove the link and the table from the host, and restore its forwarding setting."""
@@ -91,14 +91,14 @@ class Gateway:
             forwarding.restore()
 
 
-def _used(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
+def _used_networks(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
     """Return the IPv4 addresses of peers and name servers, and the destinations of the host's
     routes except the default."""
     found = []
     for host in (*peers, *(host for host, _ in ResolvFile().read().servers)):
         with suppress(ValueError):  # a name or an IPv6 address
             found.append(IPv4Network(host))
-    for route in whole(lambda: links.get_routes(family=socket.AF_INET)):
+    for route in dump_consistently(lambda: links.get_routes(family=socket.AF_INET)):
         if (to := route.get("dst")) and route.get("dst_len"):
             found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
     return found

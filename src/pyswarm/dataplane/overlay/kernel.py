@@ -22,7 +22,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _refused(function: Callable[P, T]) -> Callable[P, T]:
+def _raises_os_error(function: Callable[P, T]) -> Callable[P, T]:
     """Convert the function's netlink errors to ``OSError``."""
 
     @wraps(function)
@@ -39,7 +39,7 @@ class Kernel:
     """Applies rules and connects tasks. It is created and used in one thread, which enters the
     fabric's namespace; only ``pings`` is for any thread. All methods raise ``OSError``."""
 
-    @_refused
+    @_raises_os_error
     def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
         self._fabric = Fabric(key)
         self.pings: Pings = self._fabric.pings
@@ -49,7 +49,7 @@ class Kernel:
             self._fabric.close()
             raise
 
-    @_refused
+    @_raises_os_error
     def close(self) -> None:
         """Remove everything that was made."""
         try:
@@ -57,11 +57,11 @@ class Kernel:
         finally:
             self._fabric.close()
 
-    @_refused
+    @_raises_os_error
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules."""
         self._fabric.apply(gone, new)
-        self._gateway.leave_out(
+        self._gateway.exempt_from_tracking(
             one.port
             for one in new
             if isinstance(one, Tunnels) or (isinstance(one, Segment) and not one.is_encrypted)
@@ -73,14 +73,14 @@ class Kernel:
         """Return a task's interface on a network."""
         return TaskInterface(self._fabric.bridge_of(network_id), name, mac, addresses)
 
-    @_refused
+    @_raises_os_error
     def plug(
         self,
         plugs: Iterable[TaskInterface],
         other: Iterable[str],
         namespace: int | None,
         *,
-        leads_out: bool,
+        has_default_route: bool,
     ) -> tuple[int, list[int], str]:
         """Add a task's interfaces and one to the host, which gets the ``other`` addresses too.
 
@@ -93,14 +93,16 @@ class Kernel:
             taken = self._fabric.clear(own) if namespace is not None else []
             names = (name for number in count() if (name := f"eth{number}") not in taken)
             plugs = [attrs.evolve(one, name=next(names)) for one in plugs]
-            last = self._gateway.plug(next(names), address, leads_out=leads_out, more=other)
+            last = self._gateway.plug(
+                next(names), address, has_default_route=has_default_route, more=other
+            )
             return own, self._fabric.plug(own, [*plugs, last]), address
         except BaseException:
             os.close(own)
             self._gateway.release(address)
             raise
 
-    @_refused
+    @_raises_os_error
     def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
         """Add one interface to a stand-alone container, and none to the host: its engine provides
         that. The name is not ``ethN``, which the engine may need later. Return as :meth:`plug`."""
@@ -109,7 +111,7 @@ class Kernel:
         ports = self._fabric.plug(namespace, [plug])
         return fork.close_on_fork(os.dup(namespace)), ports, ""
 
-    @_refused
+    @_raises_os_error
     def unplug(self, ports: Iterable[int], address: str) -> None:
         """Remove the interfaces of an ended task, and free its address."""
         self._fabric.unplug(ports)

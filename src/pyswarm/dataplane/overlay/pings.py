@@ -32,7 +32,7 @@ class Pings:
             opened.setblocking(False)
             self._sockets[family] = opened
 
-    def ask(self, addresses: Iterable[str]) -> None:
+    def send(self, addresses: Iterable[str]) -> None:
         """Send a request to each address."""
         for address in addresses:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -40,7 +40,7 @@ class Pings:
                 with suppress(OSError):  # no route: the missing reply reports this
                     self._sockets[family].sendto(ECHO[family] + bytes(7), (address, 0))
 
-    def answers(self) -> dict[str, None]:
+    def take_replies(self) -> dict[str, None]:
         """Return the addresses that have answered since the last call."""
         found: dict[str, None] = {}
         for one in self._sockets.values():

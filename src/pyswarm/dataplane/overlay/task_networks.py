@@ -48,7 +48,7 @@ HOST_NETWORK = "PYSWARM_HOST_NETWORK"
 
 KNOWN_WITHIN_S = 20.0  # how long a task waits until its node knows its networks
 RETRY_S = 1.0  # the pause after the kernel refused rules
-ASK_S = 1.0  # the interval between pings to other nodes
+PING_INTERVAL_S = 1.0  # the interval between pings to other nodes
 
 
 def missing() -> str:
@@ -79,7 +79,7 @@ def has_overlay_networking(executor: object) -> bool:
 
 
 @attrs.define(eq=False)
-class _Attached:
+class _TaskAttachment:
     """A task's namespace, the other ends of its interfaces, and its address for the host."""
 
     namespace: int
@@ -107,14 +107,14 @@ class TaskNetworks:
         self._touched: dict[Subject, None] = {}
         self._changed = trio.Event()
         self._applied = trio.Event()
-        self._heard = trio.Event()
+        self._leader_responded = trio.Event()
         self._leader_sends_networks: bool | None = None
         """Whether the leader's version sends networks; None before its first message."""
         self._thread = OwnThread("pyswarm networks")
         self._kernel: Kernel | None = None
         self._opening = trio.Lock()
         self._key = ""  # the private key, if this kernel has WireGuard
-        self._attached: dict[str, _Attached] = {}
+        self._attached: dict[str, _TaskAttachment] = {}
         self._attaching = trio.Lock()
         self.followers: tuple[Callable[[Sequence[Subject]], None], ...] = ()
         """Called with the subjects that have changed in the view."""
@@ -124,7 +124,7 @@ class TaskNetworks:
         self._touch(self._view.learn(said.news, full=said.full))
         if said.full:
             self._leader_sends_networks = said.is_told
-            self._heard.set()
+            self._leader_responded.set()
 
     @asynccontextmanager
     async def running(self, executor: object) -> AsyncIterator[None]:
@@ -143,7 +143,7 @@ class TaskNetworks:
             self._report_failure(error)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow)
-            nursery.start_soon(self._look)
+            nursery.start_soon(self._ping_loop)
             try:
                 yield
             finally:
@@ -181,7 +181,7 @@ class TaskNetworks:
         if not self.is_on or not any(one.addresses for one in task.networks):
             return False
         while self._leader_sends_networks is None:
-            await self._heard.wait()
+            await self._leader_responded.wait()
         return self._leader_sends_networks
 
     def has(self, task_id: str) -> bool:
@@ -201,7 +201,7 @@ class TaskNetworks:
                 known = None
             if known is None:
                 try:
-                    kernel = await self._opened()
+                    kernel = await self._ensure_kernel()
                     known = await self._thread.run(self._plug, kernel, task, namespace)
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
@@ -276,7 +276,7 @@ class TaskNetworks:
             if gone or new:
                 self._leaving = frozenset([one.network_id for one in gone if type(one) is Segment])
                 try:
-                    kernel = await self._opened()
+                    kernel = await self._ensure_kernel()
                     await self._thread.run(kernel.apply, gone, new)
                 except OSError as error:
                     self._report_failure(error)
@@ -301,27 +301,27 @@ class TaskNetworks:
         self._applied.set()
         self._applied = trio.Event()
 
-    async def _look(self) -> None:
+    async def _ping_loop(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
         reach, asked = ReachabilityTracker(), dict[str, str]()
         while self.is_on:
-            await trio.sleep(ASK_S)
+            await trio.sleep(PING_INTERVAL_S)
             if (kernel := self._kernel) is None:
                 continue
-            there = kernel.pings.answers()
+            there = kernel.pings.take_replies()
             # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
             nodes = {id: one for id, one in self._view.nodes().items() if not is_loopback(one.host)}
             nodes.pop(self._agent.node_id, None)
             before = reach.lost
             turn = reach.turn(nodes, [id for id, address in asked.items() if address in there])
             asked = {id: nodes[id].addresses[0] for id in turn}
-            kernel.pings.ask(asked.values())
+            kernel.pings.send(asked.values())
             if reach.lost != before:
                 self._observe("networks.reach", "warning", {"lost": sorted(reach.lost)})
                 self._touch(self._view.lose(reach.lost))
 
-    async def _opened(self) -> Kernel:
+    async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
         async with self._opening:  # a second one would take the first one's namespace for the host
             if self._kernel is None:
@@ -349,7 +349,7 @@ class TaskNetworks:
                 )
         names: list[str] = []
         with trio.move_on_after(KNOWN_WITHIN_S):
-            while names := [one.network_id for one in task.networks if not self._has(one)]:
+            while names := [one.network_id for one in task.networks if not self._is_ready(one)]:
                 if self._refusal:
                     view = self._view.networks.get(names[0])
                     name = names[0] if view is None else view.network.spec.name
@@ -360,7 +360,7 @@ class TaskNetworks:
         if names:
             raise TemporaryFailure(f"network {names[0]} is not known on this node yet")
 
-    def _has(self, attachment: Any) -> bool:
+    def _is_ready(self, attachment: Any) -> bool:
         id = attachment.network_id
         rules = self.rules.get((id, "network", id), ())
         is_here = id not in self._leaving and any(isinstance(one, Segment) for one in rules)
@@ -370,7 +370,7 @@ class TaskNetworks:
         found = [one for one in self._agent.networks if one.id == network_id]
         return any(one.spec.ingress for one in found)
 
-    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _Attached:
+    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         """Add the interfaces of a task. Runs in the thread."""
         plugs: list[TaskInterface] = []
         networks: list[Network] = []
@@ -386,11 +386,13 @@ class TaskNetworks:
             name = f"eth{len(plugs)}"
             plugs.append(kernel.plug_of(one.network_id, name, mac_of(plain[0]), addresses))
         if task.spec.attachment is not None and namespace is not None:
-            return _Attached(*kernel.plug_one(plugs[0], namespace))
-        leads_out = bool(other) or not all(one.spec.internal for one in networks)
-        return _Attached(*kernel.plug(plugs, other, namespace, leads_out=leads_out))
+            return _TaskAttachment(*kernel.plug_one(plugs[0], namespace))
+        has_default_route = bool(other) or not all(one.spec.internal for one in networks)
+        return _TaskAttachment(
+            *kernel.plug(plugs, other, namespace, has_default_route=has_default_route)
+        )
 
-    def _unplug(self, kernel: Kernel, known: _Attached) -> None:
+    def _unplug(self, kernel: Kernel, known: _TaskAttachment) -> None:
         kernel.unplug(known.ports, known.address)
         os.close(known.namespace)
 

@@ -16,7 +16,8 @@ from pyswarm.network.overlay import Peer, Tunnels
 
 LINK = "tunnels"
 
-BYTES = 60, 80  # the bytes that WireGuard adds to a packet, between hosts with IPv4 and with IPv6
+OVERHEAD_BYTES = 60, 80
+"""The bytes that WireGuard adds to a packet, between hosts with IPv4 and with IPv6."""
 
 
 class WireGuardInterface:
@@ -44,31 +45,31 @@ class WireGuardInterface:
     def close(self) -> None:
         self._wireguard.close()
 
-    def share(self, secret: bytes) -> None:
+    def set_secret(self, secret: bytes) -> None:
         """Use another secret from the next handshake on."""
         if secret != self._secret:
             self._secret = secret
             for key in self._users:
-                self._set(key)
+                self._configure_peer(key)
 
-    def meet(self, peer: Peer) -> None:
+    def add_peer(self, peer: Peer) -> None:
         """Add a tunnel to another node, or a network that uses it."""
         self._users.setdefault(peer.key, {})[peer.network_id] = None
-        self._set(
+        self._configure_peer(
             peer.key,
             endpoint_addr=peer.host,
             endpoint_port=peer.port,
             allowed_ips=[f"{peer.address}/128"],
         )
 
-    def part(self, peer: Peer) -> None:
+    def remove_peer(self, peer: Peer) -> None:
         """Remove a network from the users of a tunnel, and the tunnel with its last one."""
         users = self._users.get(peer.key, {})
         users.pop(peer.network_id, None)
         if not users and self._users.pop(peer.key, None) is not None:
             self._wireguard.set(LINK, peer={"public_key": peer.key, "remove": True})
 
-    def _set(self, key: str, **fields: Any) -> None:
+    def _configure_peer(self, key: str, **fields: Any) -> None:
         secret = b64encode(self._secret or bytes(32)).decode()
         peer = {"public_key": key, "preshared_key": secret, **fields}
         self._wireguard.set(LINK, peer=peer)

@@ -35,7 +35,7 @@ CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
 CAPABILITIES_V3, PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 IP_FREEBIND = 15
 PACKET_BYTES_MAX = 1 << 17
-OWN = "/proc/self/ns/net"
+OWN_NAMESPACE = "/proc/self/ns/net"
 
 libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
@@ -72,7 +72,7 @@ def run(script: str, given: "list[int]") -> None:
         raise OSError(done.stderr.strip().rpartition("\n")[2] or "it failed")
 
 
-def opened(kind: int, count: int) -> "list[int]":
+def open_sockets(kind: int, count: int) -> "list[int]":
     """Return sockets that can be bound to addresses which do not exist yet."""
     made = []
     for _ in range(count):
@@ -82,37 +82,37 @@ def opened(kind: int, count: int) -> "list[int]":
     return made
 
 
-def obey(verb: str, words: "list[Any]", given: "list[int]", home: int) -> "list[int]":
+def handle_request(command: str, words: "list[Any]", given: "list[int]", home: int) -> "list[int]":
     """Carry out a request; return the descriptors for the answer."""
-    if verb == "run":
+    if command == "run":
         run(words[0], given)
         return []
     try:
-        if verb == "new":
+        if command == "new":
             call(libc.unshare(CLONE_NEWNET))
-            return [os.open(OWN, os.O_RDONLY)]
+            return [os.open(OWN_NAMESPACE, os.O_RDONLY)]
         for namespace in given:
             call(libc.setns(namespace, CLONE_NEWNET))
-        return opened(*words)
+        return open_sockets(*words)
     finally:
         call(libc.setns(home, CLONE_NEWNET))
 
 
-def serve(line: socket.socket) -> None:
-    home, guarded = os.open(OWN, os.O_RDONLY), []
+def serve(connection: socket.socket) -> None:
+    home, guarded = os.open(OWN_NAMESPACE, os.O_RDONLY), []
     while True:
-        packet, given, _, _ = socket.recv_fds(line, PACKET_BYTES_MAX, 1)
+        packet, given, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, 1)
         if not packet:
             break
-        (verb, *words), made, error = json.loads(packet), [], ""
-        if verb == "guard":
+        (command, *words), made, error = json.loads(packet), [], ""
+        if command == "guard":
             guarded += [os.dup(one) for one in given]
         else:
             try:
-                made = obey(verb, words, given, home)
+                made = handle_request(command, words, given, home)
             except OSError as problem:
                 error = problem.strerror or str(problem)
-        socket.send_fds(line, [json.dumps(error).encode()], made)
+        socket.send_fds(connection, [json.dumps(error).encode()], made)
         for descriptor in (*given, *made):
             os.close(descriptor)
     for process in guarded:

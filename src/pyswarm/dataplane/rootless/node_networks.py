@@ -17,9 +17,14 @@ from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import EntersUserNamespaces
 from pyswarm.agent.executor import Attachment, TaskFailed, TemporaryFailure
 from pyswarm.dataplane import overlay
-from pyswarm.dataplane.hosts_files import INSIDE, open_dns_sockets
+from pyswarm.dataplane.hosts_files import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
-from pyswarm.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe, _Attached
+from pyswarm.dataplane.overlay.task_networks import (
+    HOST_NETWORK,
+    KNOWN_WITHIN_S,
+    Observe,
+    _TaskAttachment,
+)
 from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, UserNamespace, hiding_script, missing
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import PublishMode, Task
@@ -43,7 +48,7 @@ def obstacle(executor: object) -> str:
 
 def _open_hidden_resolver() -> Sequence[socket.socket]:
     """Open DNS sockets at a free port, and redirect port 53 to it. Runs in a task's namespace."""
-    sockets = open_dns_sockets(INSIDE, 0)
+    sockets = open_dns_sockets(NAMESPACE_DNS_ADDRESS, 0)
     with ExitStack() as on_failure:
         for sock in sockets:
             on_failure.enter_context(sock)
@@ -62,7 +67,7 @@ class NodeNetworks(overlay.TaskNetworks):
         super().__init__(agent, view, observe)
         self.space: UserNamespace | None = None
         """The user namespace with the tasks' networks, if the node does not run as root."""
-        self._leads_here = False
+        self._forwards_host_ports = False
         """Whether this node forwards ports of mode ``host`` to tasks; container engines do that
         themselves."""
         self._plugged: dict[str, tuple[int, str]] = {}
@@ -71,7 +76,7 @@ class NodeNetworks(overlay.TaskNetworks):
     @asynccontextmanager
     async def running(self, executor: object) -> AsyncIterator[None]:
         """Provide networks for the tasks of ``executor`` for the duration of the block."""
-        self._leads_here = isinstance(executor, EntersUserNamespaces)
+        self._forwards_host_ports = isinstance(executor, EntersUserNamespaces)
         if not overlay.obstacle(executor) or obstacle(executor):
             async with super().running(executor):
                 yield
@@ -98,7 +103,7 @@ class NodeNetworks(overlay.TaskNetworks):
     async def is_for(self, task: Task) -> bool:
         ports = task.endpoint.ports if task.endpoint is not None else ()
         is_open_here = any(one.publish_mode is PublishMode.HOST for one in ports)
-        if self.is_on and self._leads_here and is_open_here:
+        if self.is_on and self._forwards_host_ports and is_open_here:
             return True  # the node forwards these ports to the task's namespace
         return await super().is_for(task)
 
@@ -107,7 +112,7 @@ class NodeNetworks(overlay.TaskNetworks):
         if space is None:
             return await super().attach(task, namespace)
         with trio.move_on_after(KNOWN_WITHIN_S) as scope:
-            while any(self._is_unheard(one) for one in task.networks):
+            while any(self._is_unknown_network(one) for one in task.networks):
                 await self._applied.wait()
         if scope.cancelled_caught:
             raise TemporaryFailure("a network of the task is not known on this node yet")
@@ -136,7 +141,9 @@ class NodeNetworks(overlay.TaskNetworks):
         but may be a DNS server itself, so they are redirected to another port."""
         if task.id in self._plugged and self.space is not None:
             make = partial(self.space.open_socket, namespace=self._plugged[task.id][0])
-            return await self._thread.run(open_dns_sockets, INSIDE, HIDDEN_PORT, make)
+            return await self._thread.run(
+                open_dns_sockets, NAMESPACE_DNS_ADDRESS, HIDDEN_PORT, make
+            )
         return await self.run_within(task.id, _open_hidden_resolver)
 
     async def open_inside(self, task: Task, address: str, kind: int) -> socket.socket:
@@ -171,7 +178,7 @@ class NodeNetworks(overlay.TaskNetworks):
 
     # -- inside
 
-    def _is_unheard(self, attachment: NetworkAttachment) -> bool:
+    def _is_unknown_network(self, attachment: NetworkAttachment) -> bool:
         id = attachment.network_id
         return (
             bool(attachment.addresses)
@@ -179,10 +186,10 @@ class NodeNetworks(overlay.TaskNetworks):
             and not self._is_ingress(id)
         )
 
-    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _Attached:
+    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         if task.networks:
             return super()._plug(kernel, task, namespace)
-        return _Attached(*kernel.plug([], (), namespace, leads_out=True))
+        return _TaskAttachment(*kernel.plug([], (), namespace, has_default_route=True))
 
     def _plug_in(self, space: UserNamespace, task: Task, namespace: int | None) -> tuple[int, str]:
         """Make a task's interface, and its namespace unless it has one. Runs in the thread. IPv4
@@ -191,10 +198,12 @@ class NodeNetworks(overlay.TaskNetworks):
             for subnet in self._subnets.pop(id):
                 space.forget(subnet)
         networks: list[tuple[str, str]] = []
-        leads_out = not task.networks
+        has_default_route = not task.networks
         for one in task.networks:
             known = self._view.networks.get(one.network_id)
-            leads_out = leads_out or known is None or not known.network.spec.internal
+            has_default_route = (
+                has_default_route or known is None or not known.network.spec.internal
+            )
             subnets = [ip_network(ipam.subnet) for ipam in known.network.ipam] if known else []
             for text in one.addresses:
                 address = ip_address(text.partition("/")[0])
@@ -202,4 +211,4 @@ class NodeNetworks(overlay.TaskNetworks):
                 if around and address.version == 4:
                     networks.append((str(address), around[0]))
                     self._subnets[one.network_id] = (around[0],)
-        return space.plug(networks, leads_out=leads_out, existing=namespace)
+        return space.plug(networks, has_default_route=has_default_route, existing=namespace)

@@ -28,7 +28,7 @@ from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.programs import run_program, source
 from pyswarm.ipam import Subnet
 
-ENTER = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")
+UNSHARE_COMMAND = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")
 
 STACKS: dict[str, tuple[str, ...]] = {
     "slirp4netns": ("--configure", "--mtu=65520", "--disable-host-loopback", "{pid}", "tap0"),
@@ -51,16 +51,16 @@ echo 1 > /proc/sys/net/ipv4/ip_forward
 """
 """A script that tries every operation that the kernel may refuse, before any task needs it."""
 
-PLACES = ":/usr/local/sbin:/usr/sbin:/sbin"
+SYSTEM_DIRECTORIES = ":/usr/local/sbin:/usr/sbin:/sbin"
 """The folders of ``nft`` on many systems, which are not in an ordinary user's ``PATH``."""
 
 PROGRAMS = ("unshare", "nsenter", "ip", "nft")
 
-REACH = "169.254.0.0/16"
+LINK_SUBNET = "169.254.0.0/16"
 """Link-local addresses, at which the router and its tasks reach each other."""
 
 HIDDEN_PORT = 50_053
-_HIDE = """
+_REDIRECT_DNS = """
 add table ip pyswarm
 flush table ip pyswarm
 table ip pyswarm {{
@@ -75,7 +75,7 @@ program may listen at port 53 itself."""
 
 MTU = 65_520  # no packet on a veth leaves the host unchanged: the stack makes new ones
 
-SOCKETS_KEPT = 32
+SOCKET_BATCH = 32
 """Sockets that one request opens, so that few clients wait for the keeper process."""
 
 PACKET_BYTES_MAX = 4096
@@ -114,7 +114,7 @@ END
 """Sets up the router. A task reaches the outside, and the tasks on its own networks, if both use
 their addresses there."""
 
-TASK = """
+TASK_SCRIPT = """
 ip -batch - <<END
 {outer}
 END
@@ -129,27 +129,28 @@ DONE
 END
 """
 
-CLEAR = 'nsenter "--net=$NAMESPACE" ip link delete eth0 || true'
+CLEAR_SCRIPT = 'nsenter "--net=$NAMESPACE" ip link delete eth0 || true'
 """Removes the interface that an earlier node gave a task, if the kernel has not done so yet."""
 
-FORGET = """
+FORGET_SCRIPT = """
 ip route delete local {subnet} dev lo table local
 nft 'delete element ip pyswarm same {{ {subnet} . {subnet} }}'
 """
 
-STACK_S, POLL_S = 5.0, 0.02  # the timeout of a stack's start, and the interval between two checks
+STACK_TIMEOUT_S = 5.0  # how long a network stack may take to start
+POLL_S = 0.02
 
 
 def hiding_script(port: int) -> str:
     """Return the nftables script that redirects a task's DNS questions to ``port``."""
-    return _HIDE.format(port=port)
+    return _REDIRECT_DNS.format(port=port)
 
 
 def _env() -> dict[str, str]:
-    return {**os.environ, "PATH": os.environ.get("PATH", os.defpath) + PLACES}
+    return {**os.environ, "PATH": os.environ.get("PATH", os.defpath) + SYSTEM_DIRECTORIES}
 
 
-def _found(program: str) -> str:
+def _find_program(program: str) -> str:
     """Return the path of a program, or "" if it is not installed."""
     return shutil.which(program, path=_env()["PATH"]) or ""
 
@@ -159,14 +160,14 @@ def missing() -> str:
     """Return what this host lacks for tasks' networks without root, or "" if nothing."""
     if sys.platform != "linux":
         return "overlay networking needs Linux"
-    lacks = [one for one in PROGRAMS if not _found(one)]
+    lacks = [one for one in PROGRAMS if not _find_program(one)]
     if lacks:
         return f"overlay networking needs root, or the program {lacks[0]}"
-    if not any(map(_found, STACKS)):
+    if not any(map(_find_program, STACKS)):
         return f"overlay networking needs root, or one of the programs {' and '.join(STACKS)}"
     if not os.access(TUN, os.R_OK | os.W_OK):
         return f"overlay networking needs root, or the right to read and write {TUN}"
-    command = [*ENTER, "sh", "-ec", PROBE]
+    command = [*UNSHARE_COMMAND, "sh", "-ec", PROBE]
     done = run_program(command, env=_env())
     if done.returncode == 0:
         return ""
@@ -198,11 +199,11 @@ class UserNamespace:
         self.owner: int = -1  # a descriptor of the user namespace
         self._former: list[int] = []  # that of an earlier node's, in which tasks have survived
         self._opening = Lock()
-        self._asking = Lock(), Lock()
-        self._lines: tuple[socket.socket, ...] = ()
+        self._request_locks = Lock(), Lock()
+        self._connections: tuple[socket.socket, ...] = ()
         self._processes: list[subprocess.Popen[bytes]] = []
-        self._kept: dict[int, list[socket.socket]] = {}
-        self._reach = Subnet(REACH)
+        self._spare_sockets: dict[int, list[socket.socket]] = {}
+        self._link_subnet = Subnet(LINK_SUBNET)
         self._is_closed = False
 
     def resume(self, path: str) -> None:
@@ -219,28 +220,32 @@ class UserNamespace:
                 raise OSError("the node has stopped")
             if not self._processes:
                 try:
-                    self._begin()
-                    self._lead_out()
+                    self._start_keeper()
+                    self._start_stack()
                 except BaseException:
-                    self._end()
+                    self._stop_processes()
                     raise
             elif self._processes[0].poll() is not None:
                 raise OSError(KEEPER_GONE)
             elif len(self._processes) == 1 or self._processes[-1].poll() is not None:
                 del self._processes[1:]
-                self._lead_out()
+                self._start_stack()
 
     # -- tasks
 
     def plug(
-        self, networks: Iterable[tuple[str, str]], *, leads_out: bool, existing: int | None = None
+        self,
+        networks: Iterable[tuple[str, str]],
+        *,
+        has_default_route: bool,
+        existing: int | None = None,
     ) -> tuple[int, str]:
         """Connect a new network namespace, or the ``existing`` one, to the router. Return its
         descriptor, and the address at which the router reaches it. ``networks`` are the task's
         addresses, each with its subnet."""
         self.open()
-        [namespace] = self._ask(["new"]) if existing is None else [os.dup(existing)]
-        address, gateway = self._reach.allocate(), self._reach.gateway
+        [namespace] = self._request(["new"]) if existing is None else [os.dup(existing)]
+        address, gateway = self._link_subnet.allocate(), self._link_subnet.gateway
         cable, networks = _veth_name(address), tuple(networks)
         outer = [
             f"link add {cable} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
@@ -256,18 +261,18 @@ class UserNamespace:
             "link set eth0 up",
             f"route add {gateway} dev eth0",
             *[f"route add {subnet} via {gateway} src {own}" for own, subnet in networks],
-            *([f"route add default via {gateway}"] if leads_out else []),
+            *([f"route add default via {gateway}"] if has_default_route else []),
         ]
         same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
-        script = TASK.format(
+        script = TASK_SCRIPT.format(
             outer="\n".join(outer), inner="\n".join(inner), hide=hiding_script(HIDDEN_PORT)
         )
         if existing is not None:
-            script = CLEAR + script
+            script = CLEAR_SCRIPT + script
         if same:
             script += f"nft 'add element ip pyswarm same {{ {same} }}'\n"
         try:
-            self._ask(["run", script], namespace)
+            self._request(["run", script], namespace)
         except BaseException:
             self.unplug(namespace, address)
             raise
@@ -277,13 +282,13 @@ class UserNamespace:
         """Remove the veth pair of an ended task; the kernel removes its routes."""
         os.close(namespace)
         with suppress(OSError):
-            self._ask(["run", f"ip link delete {_veth_name(address)}\n"])
-        self._reach.release(address)
+            self._request(["run", f"ip link delete {_veth_name(address)}\n"])
+        self._link_subnet.release(address)
 
     def forget(self, subnet: str) -> None:
         """Remove the routes of a network that is gone, since another may get its addresses."""
         with suppress(OSError):
-            self._ask(["run", FORGET.format(subnet=subnet)])
+            self._request(["run", FORGET_SCRIPT.format(subnet=subnet)])
 
     # -- sockets
 
@@ -294,13 +299,13 @@ class UserNamespace:
         if namespace is not None:
             return self._sockets(kind, 1, namespace)[0]
         with self._opening:
-            kept = self._kept.setdefault(kind, [])
+            kept = self._spare_sockets.setdefault(kind, [])
             if not kept:
-                kept += self._sockets(kind, SOCKETS_KEPT)
+                kept += self._sockets(kind, SOCKET_BATCH)
             return kept.pop()
 
     def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
-        found = self._ask(["open", int(kind), count], *namespace, line=1)
+        found = self._request(["open", int(kind), count], *namespace, line=1)
         return [fork.close_on_fork(socket.socket(fileno=one)) for one in found]
 
     # -- processes
@@ -311,12 +316,15 @@ class UserNamespace:
             self._is_closed = True
             while self._former:
                 os.close(self._former.pop())
-            self._end()
+            self._stop_processes()
 
-    def _end(self) -> None:
-        for one in (*self._lines, *[one for kept in self._kept.values() for one in kept]):
+    def _stop_processes(self) -> None:
+        for one in (
+            *self._connections,
+            *[one for kept in self._spare_sockets.values() for one in kept],
+        ):
             one.close()
-        self._kept.clear()
+        self._spare_sockets.clear()
         while self._processes:
             with self._processes.pop() as process:
                 process.kill()
@@ -324,12 +332,12 @@ class UserNamespace:
             os.close(self.owner)
             self.owner = -1
 
-    def _begin(self) -> None:
+    def _start_keeper(self) -> None:
         pairs = [fork.socket_pair(socket.SOCK_SEQPACKET) for _ in range(2)]
         program = source("pyswarm.dataplane.rootless.keeper")
         command = [sys.executable, "-I", "-S", "-c", program, *map(str, self._former)]
         keeper = subprocess.Popen(
-            command if self._former else [*ENTER, *command],
+            command if self._former else [*UNSHARE_COMMAND, *command],
             pass_fds=self._former,
             stdin=pairs[0][1].fileno(),
             stdout=pairs[1][1].fileno(),
@@ -339,17 +347,20 @@ class UserNamespace:
         )
         self._processes.append(keeper)
         restore_limit(keeper.pid)
-        self._lines = tuple([ours for ours, _ in pairs])
+        self._connections = tuple([ours for ours, _ in pairs])
         for _, theirs in pairs:
             theirs.close()
-        self._ask(["run", ROUTER_SCRIPT.format(gateway=self._reach.gateway)])
+        self._request(["run", ROUTER_SCRIPT.format(gateway=self._link_subnet.gateway)])
         self.owner = os.open(f"/proc/{keeper.pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
-    def _lead_out(self) -> None:
+    def _start_stack(self) -> None:
         """Start the user-mode network stack, and wait for its default route."""
-        name = next(filter(_found, STACKS))
+        name = next(filter(_find_program, STACKS))
         stack = subprocess.Popen(
-            [_found(name), *[word.format(pid=self._processes[0].pid) for word in STACKS[name]]],
+            [
+                _find_program(name),
+                *[word.format(pid=self._processes[0].pid) for word in STACKS[name]],
+            ],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -358,31 +369,33 @@ class UserNamespace:
         self._processes.append(stack)
         guarded = os.pidfd_open(stack.pid)
         try:
-            self._ask(["guard"], guarded)
+            self._request(["guard"], guarded)
         finally:
             os.close(guarded)
-        deadline = time.monotonic() + STACK_S
-        while not self._leads_out():
+        deadline = time.monotonic() + STACK_TIMEOUT_S
+        while not self._has_default_route():
             if stack.poll() is not None or time.monotonic() > deadline:
                 stack.kill()  # the next task starts another
                 stack.wait()
                 raise OSError(f"{name} found no default route on this host")
             time.sleep(POLL_S)
 
-    def _leads_out(self) -> bool:
+    def _has_default_route(self) -> bool:
         try:
-            self._ask(["run", "ip route show default | grep -q .\n"])
+            self._request(["run", "ip route show default | grep -q .\n"])
         except OSError:
             return False
         return True
 
-    def _ask(self, request: Sequence[object], *descriptors: int, line: int = 0) -> list[int]:
+    def _request(self, request: Sequence[object], *descriptors: int, line: int = 0) -> list[int]:
         """Send the keeper a request; return the descriptors of its answer."""
-        with self._asking[line]:
+        with self._request_locks[line]:
             if self._is_closed and line:
                 raise OSError("the node has stopped")
-            socket.send_fds(self._lines[line], [json.dumps(request).encode()], descriptors)
-            answer, found, _, _ = socket.recv_fds(self._lines[line], PACKET_BYTES_MAX, SOCKETS_KEPT)
+            socket.send_fds(self._connections[line], [json.dumps(request).encode()], descriptors)
+            answer, found, _, _ = socket.recv_fds(
+                self._connections[line], PACKET_BYTES_MAX, SOCKET_BATCH
+            )
         for descriptor in found:
             os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
         error = json.loads(answer) if answer else KEEPER_GONE

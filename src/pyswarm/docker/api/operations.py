@@ -188,7 +188,7 @@ class LocalOperation:
     volumes        none                                    ``Volume`` s by name
     create_volume  name (""), labels, driver's options     the ``Volume``
     remove_volume  name                                    None
-    processes      task id, arguments of ``ps``            ``Processes``
+    processes      task id, arguments of ``ps``            ``ProcessListing``
     create_exec    task id, container's id, ``Command``    the id of an ``Exec``
     exec           its id                                  the ``Exec``, or None
     start_exec     its id                                  None, once it has begun
@@ -211,7 +211,7 @@ class ReadLocalLogs:
 @frozen
 class WatchUsage:
     """The resource usage of a task on this node until its end, as the source of a ``Streamed``:
-    pairs of the previous ``Sample``, taken a second before, and the current one."""
+    pairs of the previous ``UsageSample``, taken a second before, and the current one."""
 
     task_id: str
     once: bool = False
@@ -243,7 +243,7 @@ class WaitForExit:
 
 @frozen
 class ResolveImage:
-    """Look an image up in its registry; returns a ``Described``."""
+    """Look an image up in its registry; returns an ``ImageDescriptor``."""
 
     image: str
     auth: str = attrs.field(default="", repr=False)

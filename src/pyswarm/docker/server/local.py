@@ -46,7 +46,7 @@ NEVER_STARTED = (TaskState.REJECTED, TaskState.ORPHANED)
 
 
 class LocalNode:
-    """Answers ``Local``, and the streams of one task here."""
+    """Answers ``LocalOperation``, and the streams of one task here."""
 
     def __init__(
         self,
@@ -140,8 +140,8 @@ class LocalNode:
         found = []
         for task_id, status in agent.tasks():
             task = agent.task(task_id)
-            life = node.bridge.lives.of(task_id)
-            if task is None or task.spec.container is None or life.is_removed:
+            times = node.bridge.task_times.of(task_id)
+            if task is None or task.spec.container is None or times.is_removed:
                 continue
             if status.state >= TaskState.READY and status.state not in NEVER_STARTED:
                 found.append(_container(node, _expand_task(node, task, status)))
@@ -170,7 +170,7 @@ class LocalNode:
             await executor.terminate(task_id)
         member = self._node()
         if member is not None:
-            member.node.bridge.lives.removed(task_id)
+            member.node.bridge.task_times.removed(task_id)
 
     async def _processes(
         self, executor: Executor, task_id: str, arguments: str
@@ -265,13 +265,13 @@ def _expand_task(node: RunningNode, task: Task, status: Any) -> Task:
 
 
 def _container(node: RunningNode, task: Task) -> local.Container:
-    life, health = node.bridge.lives.of(task.id), node.bridge.health.of(task.id)
+    times, health = node.bridge.task_times.of(task.id), node.bridge.health.of(task.id)
     return local.Container(
         task=task,
         node_id=node.machine.node_id,
-        created_at=life.created_at or task.created_at,
-        started_at=life.started_at,
-        ended_at=life.ended_at,
+        created_at=times.created_at or task.created_at,
+        started_at=times.started_at,
+        ended_at=times.ended_at,
         health=str(health.state) if health is not None else "",
         failures=health.failures if health is not None else 0,
         argv=_argv(node.bridge.executor, task),

@@ -35,7 +35,7 @@ from pyswarm.docker.server.local import LocalNode
 from pyswarm.docker.server.read_only import read_only
 from pyswarm.env import Clock
 from pyswarm.errors import NotFound, SwarmError, Unavailable
-from pyswarm.executors.api_socket import ApiSockets, offering
+from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
 from pyswarm.ioutil.listener import (
@@ -439,7 +439,7 @@ async def serve(
     if beside and not is_local_engine:
         for_tasks = ApiSockets()  # containers on another host cannot mount this host's sockets
     async with listening([*endpoints, *read_only_endpoints]) as sockets:
-        with offering(for_tasks):
+        with offer_sockets(for_tasks):
             async with trio.open_nursery() as nursery:
                 for sock, accept_clients in zip(sockets, accept, strict=True):
                     nursery.start_soon(accept_clients, sock)

@@ -21,7 +21,7 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.container.execs import POLL_FIRST_S, POLL_MAX_S, ContainerExecution
 from pyswarm.model.engine import Command
 
-SETTLE_S = 2.0
+EXIT_WAIT_S = 2.0
 """How long a container may take to end after its streams have. Only then does the node attach
 again, since Podman recreates an exited container for a client that attaches."""
 
@@ -67,10 +67,10 @@ class ContainerAttachment(ContainerExecution):
         self._stream, self._frames = stream, FrameSplitter(is_raw=self._command.tty)
         self._ready.extend(self._frames.feed(ahead) if ahead else ())
 
-    async def _settle(self) -> bool:
+    async def _wait_exit(self) -> bool:
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
-        pauses, settled_at = backoffs(POLL_FIRST_S, POLL_MAX_S), trio.current_time() + SETTLE_S
+        pauses, settled_at = backoffs(POLL_FIRST_S, POLL_MAX_S), trio.current_time() + EXIT_WAIT_S
         while not self._is_closed:
             try:
                 if not await is_running(self._client, self._path.rpartition("/")[2]):

@@ -16,13 +16,13 @@ from pyswarm.agent.progress import exit_error
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
-from pyswarm.executors.container.field_support import lost_limits
+from pyswarm.executors.container.field_support import dropped_limits
 from pyswarm.executors.container.healthchecks import (
+    has_healthcheck,
     health_of,
-    is_checked,
-    keep_checked,
     report_failures,
-    unhealthy,
+    run_checks,
+    unhealthy_exit,
 )
 from pyswarm.executors.container.states import (
     KILLED,
@@ -60,11 +60,11 @@ class Container:
     is_over: bool = False
     began: trio.Event = attrs.field(factory=trio.Event)
     progress: Callable[[str], None] = drop_line
-    asked: Mapping[str, Any] = attrs.field(factory=dict)
+    requested_host_config: Mapping[str, Any] = attrs.field(factory=dict)
     """The ``HostConfig`` that the container was created with."""
     warn: Callable[[str], None] = drop_line
-    breaks_seen: int | None = None
-    """The value of ``watch.breaks`` when the container was last seen running."""
+    disconnects_seen: int | None = None
+    """The value of ``watch.disconnects`` when the container was last seen running."""
 
     def adopt(self, found: Mapping[str, Any]) -> None:
         """Take over the settings and the state of a container that another process created."""
@@ -94,20 +94,20 @@ class Container:
         mounted()
         found = await self.inspect()
         self.started = start_status(found)
-        if lost := lost_limits(self.asked, found, self.client.lacks):
+        if lost := dropped_limits(self.requested_host_config, found, self.client.lacks):
             self.warn(f"the engine does not apply its {', '.join(lost)}")
         self._check_health(found)
         self.began.set()
         return found
 
-    async def until_healthy(self, found: Mapping[str, Any]) -> None:
+    async def wait_healthy(self, found: Mapping[str, Any]) -> None:
         """Wait until the container is healthy, and report failed checks."""
         async with beside(partial(report_failures, self.client, found, self.progress)):
             found = await self.until(lambda found: health_of(found) != "starting")
         state = fields(found, "State")
         if health_of(found) == "unhealthy":
             await self.end()
-            ended = unhealthy(found)
+            ended = unhealthy_exit(found)
             raise TaskFailed(exit_error(ended), exit_code=ended.code, note=ended.note)
         if has_ended(state) and health_of(found) and state.get("ExitCode"):
             ended = exit_status(found, is_podman=self.client.is_podman)
@@ -125,27 +125,27 @@ class Container:
                 return Exited(KILLED, "it was stopped with its engine")
             return ended
         await self.end()
-        return unhealthy(found)
+        return unhealthy_exit(found)
 
     def _has_ended_with_engine(self) -> bool:
         """Return whether it ended while an engine that stops its containers on exit was away. A
         program that exits with 0 on its stop signal has then not finished its work."""
-        was_away = self.breaks_seen not in (None, self.watch.breaks)
+        was_away = self.disconnects_seen not in (None, self.watch.disconnects)
         return was_away and self.watch.stops_containers
 
     async def end(self) -> None:
         """Send the stop signal, and kill it after its grace period."""
-        if await self._signalled(self.stop_signal):
+        if await self._send_signal(self.stop_signal):
             with trio.move_on_after(self.grace_s):
                 await self.until()
             await self.kill()
 
     async def kill(self) -> None:
         """Kill it, and wait for its end."""
-        if await self._signalled("SIGKILL"):
+        if await self._send_signal("SIGKILL"):
             await self.until()
 
-    async def _signalled(self, name: str) -> bool:
+    async def _send_signal(self, name: str) -> bool:
         """Send a signal; return whether the container runs. One that was not started yet never will
         be."""
         self.is_over = True
@@ -163,9 +163,9 @@ class Container:
         return is_live(state)
 
     def _check_health(self, found: Mapping[str, Any]) -> None:
-        if self.client.is_podman and is_checked(found):
+        if self.client.is_podman and has_healthcheck(found):
             report = partial(self.watch.notify, str(found["Id"]))
-            trio.lowlevel.spawn_system_task(keep_checked, self.client, found, report)
+            trio.lowlevel.spawn_system_task(run_checks, self.client, found, report)
 
     async def inspect(self) -> Mapping[str, Any]:
         """Return the engine's description. Raises :class:`TaskGone`."""
@@ -175,7 +175,7 @@ class Container:
             raise gone_error(self.task_id) from None
         assert isinstance(found, dict)
         if is_live(fields(found, "State")):
-            self.breaks_seen = self.watch.breaks
+            self.disconnects_seen = self.watch.disconnects
         return found
 
     async def until(
@@ -186,7 +186,7 @@ class Container:
         with self.watch.of(self.container_id) as notifier:
             while True:
                 pause = math.inf
-                await self.watch.opened()
+                await self.watch.wait_open()
                 try:
                     found = await self.inspect()
                     if has_ended(fields(found, "State")) or is_decided(found):

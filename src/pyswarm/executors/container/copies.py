@@ -16,7 +16,7 @@ async def copy_out(
 ) -> AsyncGenerator[bytes, None]:
     """Yield an archive of what is at ``path``. Raises ``NotFound`` and ``FailedPrecondition``."""
     query = {"path": posixpath.join("/", path)}
-    with _refusals(path):
+    with _translate_errors(path):
         async with client.open("GET", f"/containers/{container_id}/archive", query) as reply:
             while part := await reply.receive():
                 yield part
@@ -30,7 +30,7 @@ async def copy_in(
 ) -> None:
     """Unpack an archive into a directory. Raises as :func:`copy_out` does."""
     query, target = {"path": posixpath.join("/", directory)}, f"/containers/{container_id}/archive"
-    with _refusals(directory):
+    with _translate_errors(directory):
         if client.is_podman:  # Podman would create a missing directory
             await client.ask("HEAD", target, query)
         async with (
@@ -41,7 +41,7 @@ async def copy_in(
 
 
 @contextmanager
-def _refusals(path: str) -> Iterator[None]:
+def _translate_errors(path: str) -> Iterator[None]:
     try:
         yield
     except NoSuchObject:

@@ -1,7 +1,7 @@
 """Translates a task for an engine, into the body of ``POST /containers/create``.
 
-Every field of the spec is translated, or :func:`creation` raises: an engine silently drops a field
-that it does not know.
+Every field of the spec is translated, or :func:`create_body` raises: an engine silently drops a
+field that it does not know.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def task_labels(task: TaskContext) -> dict[str, str]:
 WRITABLE_FILES = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")  # as in any container
 
 
-def creation(
+def create_body(
     task: TaskContext,
     image: str,
     files: Mapping[str, str],
@@ -81,9 +81,9 @@ def creation(
         "StopSignal": container.stop_signal or None,
         "StopTimeout": math.ceil(task.stop_grace_seconds),  # for other clients that stop it
         "ExposedPorts": {name: {} for name in ports},
-        "HostConfig": _host(task, is_podman, seccomp) | {"PortBindings": ports},
+        "HostConfig": _host_config(task, is_podman, seccomp) | {"PortBindings": ports},
     }
-    body["HostConfig"] |= _storage(container.mounts, files, is_podman, has_selinux)
+    body["HostConfig"] |= _mount_fields(container.mounts, files, is_podman, has_selinux)
     if container.command:
         body["Entrypoint"] = list(container.command)
     if container.args:
@@ -91,7 +91,7 @@ def creation(
     if is_probe(container.healthcheck):
         body["Healthcheck"] = {"Test": ["NONE"]}  # the node probes, in place of the image's check
     elif container.healthcheck is not None:
-        body["Healthcheck"] = _health(container.healthcheck)
+        body["Healthcheck"] = _health_config(container.healthcheck)
     if network:
         body["HostConfig"]["NetworkMode"] = network
     if network not in ("", "host"):
@@ -112,27 +112,27 @@ def _environment(task: TaskContext) -> dict[str, str]:
     return {**places, **task.env}
 
 
-def _host(task: TaskContext, is_podman: bool, seccomp: str) -> dict[str, Any]:
+def _host_config(task: TaskContext, is_podman: bool, seccomp: str) -> dict[str, Any]:
     container, resources = task.container, task.task.spec.resources
     dns = container.dns
     host: dict[str, Any] = {
         "GroupAdd": list(container.groups),
         "ReadonlyRootfs": container.read_only,
         "Init": container.init,
-        "ExtraHosts": list(_hosts(container.hosts)),
+        "ExtraHosts": list(_extra_hosts(container.hosts)),
         "Isolation": container.isolation,
         "Sysctls": dict(container.sysctls),
         "CapAdd": list(container.capability_add),
         "CapDrop": list(container.capability_drop),
         "Ulimits": list(_ulimits(container.ulimits, is_podman)),
         "OomScoreAdj": container.oom_score_adj,
-        "SecurityOpt": list(_security(container.privileges, seccomp)),
+        "SecurityOpt": list(_security_options(container.privileges, seccomp)),
         "PidsLimit": resources.limits.pids or container.pids_limit or None,
         "NanoCpus": resources.limits.nano_cpus,
         "Memory": resources.limits.memory_bytes,
         "MemoryReservation": resources.reservations.memory_bytes,
         "MemorySwappiness": resources.memory_swappiness,
-        "LogConfig": _logging(task.task.log_driver or task.task.spec.log_driver),
+        "LogConfig": _log_config(task.task.log_driver or task.task.spec.log_driver),
         "RestartPolicy": {"Name": "no"},  # the swarm decides about restarts
     }
     if resources.swap_bytes is not None:
@@ -184,7 +184,7 @@ def podman_loses_no_copy(mounts: Sequence[Mount]) -> bool:
     return any(_is_no_copy(mount) and not _fits_binds(mount) for mount in mounts)
 
 
-def _storage(
+def _mount_fields(
     mounts: Sequence[Mount], files: Mapping[str, str], is_podman: bool, has_selinux: bool
 ) -> dict[str, list[Any]]:
     """Return ``Mounts`` and ``Binds``. Only the older ``Binds`` can ask for an SELinux label, and
@@ -206,14 +206,14 @@ def _storage(
     return {name: listed for name, listed in found.items() if listed}
 
 
-def _hosts(entries: Sequence[str]) -> Iterator[str]:
+def _extra_hosts(entries: Sequence[str]) -> Iterator[str]:
     """Convert a service's lines of ``/etc/hosts`` to a container's ``name:address``."""
     for entry in entries:
         address, *names = entry.split()
         yield from (f"{name}:{address}" for name in names)
 
 
-def _security(privileges: Privileges | None, seccomp: str) -> Iterator[str]:
+def _security_options(privileges: Privileges | None, seccomp: str) -> Iterator[str]:
     if privileges is None:
         return
     if privileges.no_new_privileges:
@@ -232,13 +232,13 @@ def _security(privileges: Privileges | None, seccomp: str) -> Iterator[str]:
                 yield f"label={name}:{value}"
 
 
-def _logging(driver: LogDriver | None) -> dict[str, Any] | None:
+def _log_config(driver: LogDriver | None) -> dict[str, Any] | None:
     if driver is None or not (driver.name or driver.options):
         return None
     return {"Type": driver.name, "Config": dict(driver.options)}
 
 
-def _health(check: Healthcheck) -> dict[str, Any]:
+def _health_config(check: Healthcheck) -> dict[str, Any]:
     return {
         "Test": list(check.test),
         "Interval": round(check.interval * NANO),

@@ -14,12 +14,12 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 
-PATIENCE_S = 60.0
+INFO_TIMEOUT_S = 60.0
 """The timeout for a busy engine: Podman scans all images and containers. An engine that hangs is
 noticed sooner."""
 
 
-SWARMS_OWN = ("bridge", "host", "null", "overlay")
+REQUIRED_NETWORK_DRIVERS = ("bridge", "host", "null", "overlay")
 """Network drivers that the swarm requires of a node. Podman does not report ``overlay``, without
 which no service with a published port is placed; this node has its own routing mesh."""
 
@@ -51,7 +51,7 @@ def describe_engine(client: EngineClient, overrides: Overrides) -> NodeDescripti
 
     thread = threading.Thread(target=run, name="pyswarm engine info", daemon=True)
     thread.start()
-    thread.join(PATIENCE_S + 1)
+    thread.join(INFO_TIMEOUT_S + 1)
     if not response:
         raise Unavailable(f"the engine at {client.address} does not answer")
     if isinstance(response[0], SwarmError):
@@ -61,7 +61,7 @@ def describe_engine(client: EngineClient, overrides: Overrides) -> NodeDescripti
 
 async def read_description(client: EngineClient, overrides: Overrides) -> NodeDescription:
     """Ask the engine for its description of the node, and note its features in ``client``."""
-    info = await client.ask("GET", "/info", timeout_s=PATIENCE_S)
+    info = await client.ask("GET", "/info", timeout_s=INFO_TIMEOUT_S)
     client.lacks = tuple(name for name, has in info.items() if has is False)
     client.has_selinux = "name=selinux" in items(info.get("SecurityOptions"))
     return from_info(info, overrides)
@@ -81,12 +81,15 @@ def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
         for kind, names in (info.get("Plugins") or {}).items()
         for name in items(names)
     }
-    plugins |= {Plugin("Network", name) for name in SWARMS_OWN}
+    plugins |= {Plugin("Network", name) for name in REQUIRED_NETWORK_DRIVERS}
     if Plugin("Log", "k8s-file") in plugins:  # Podman accepts the name that services use
         plugins.add(Plugin("Log", "json-file"))
     return NodeDescription(
         overrides.hostname or str(info.get("Name") or ""),
-        Platform(str(info.get("OSType") or "linux"), _machine(str(info.get("Architecture") or ""))),
+        Platform(
+            str(info.get("OSType") or "linux"),
+            _kernel_architecture(str(info.get("Architecture") or "")),
+        ),
         Resources(round(cpus * NANO), memory, overrides.generic),
         str(info.get("ServerVersion") or ""),
         {**labels, **overrides.labels},
@@ -94,6 +97,6 @@ def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
     )
 
 
-def _machine(name: str) -> str:
+def _kernel_architecture(name: str) -> str:
     """Return the kernel's name of an architecture, as nodes report it. Podman reports Go's."""
     return {"amd64": "x86_64", "arm64": "aarch64"}.get(name, name)

@@ -83,7 +83,7 @@ class ContainerExecution:
             except EngineRefusal as refusal:
                 code = NOT_FOUND if "not found" in refusal.message else CANNOT_RUN
                 raise TaskFailed(refusal.message, exit_code=code) from None
-            trio.lowlevel.spawn_system_task(self._look)
+            trio.lowlevel.spawn_system_task(self._poll_until_exit)
         await self._inspect()
 
     async def _drop_output(self) -> None:
@@ -104,7 +104,7 @@ class ContainerExecution:
         self.exit_code = exit_code
         self._ended.set()
 
-    async def _look(self) -> None:
+    async def _poll_until_exit(self) -> None:
         """Poll until the command has ended, or the engine has forgotten it."""
         pauses = backoffs(POLL_FIRST_S, POLL_MAX_S)
         try:
@@ -125,15 +125,15 @@ class ContainerExecution:
                     data = bytes(await self._stream.receive_some(CHUNK_BYTES))
             if data:
                 self._ready.extend(self._frames.feed(data))
-            elif await self._settle():
+            elif await self._wait_exit_code():
                 return None
         return self._ready.popleft()
 
-    async def _settle(self) -> bool:
+    async def _wait_exit_code(self) -> bool:
         """Wait for the exit code after its streams have ended. Return whether no more may come."""
         if not self._ended.is_set():
             self.pid = self.pid or -1  # it began, however quick it was
-            await self._look()
+            await self._poll_until_exit()
         return True
 
     async def feed(self, data: bytes) -> None:

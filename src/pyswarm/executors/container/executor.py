@@ -6,7 +6,7 @@ given. The node or the engine may end between any two requests: a repeated opera
 what the first one left.
 
 Once a request that changes something is sent, cancellation waits for its answer for a while
-(:func:`.mutations.insisting`).
+(:func:`.mutations.shield_request`).
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ from pyswarm.errors import SwarmError
 from pyswarm.executors.container.attachments import ContainerAttachment, attach
 from pyswarm.executors.container.container import Container
 from pyswarm.executors.container.copies import copy_in, copy_out
-from pyswarm.executors.container.creation import creation, podman_loses_no_copy
+from pyswarm.executors.container.creation import create_body, podman_loses_no_copy
 from pyswarm.executors.container.description import Overrides, describe_engine, read_description
 from pyswarm.executors.container.execs import ContainerExecution, execute
 from pyswarm.executors.container.field_support import check, honours
 from pyswarm.executors.container.healthchecks import health_of
 from pyswarm.executors.container.images import EngineImages
-from pyswarm.executors.container.leftovers import LATE_S, Leftovers
+from pyswarm.executors.container.leftovers import LIST_TIMEOUT_S, Leftovers
 from pyswarm.executors.container.mutations import create, delete, find, shield_request
 from pyswarm.executors.container.namespaces import (
     TaskNamespaces,
@@ -56,15 +56,15 @@ from pyswarm.executors.container.namespaces import (
 from pyswarm.executors.container.networks import (
     Endpoints,
     LocalNetworks,
-    after_first,
     connect,
-    on_first_network,
+    remaining_endpoints,
+    with_first_endpoint,
 )
 from pyswarm.executors.container.ownership import PROCESS_LABEL, TASK_LABEL, this_process
-from pyswarm.executors.container.ports import place_of
+from pyswarm.executors.container.ports import address_of_port
 from pyswarm.executors.container.states import engine_errors, gone_error, is_live
 from pyswarm.executors.container.task_files import TaskFiles
-from pyswarm.executors.container.volumes import EngineVolumes, make_ready
+from pyswarm.executors.container.volumes import EngineVolumes, prepare_mounts
 from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.executors.field_support import Support
 from pyswarm.executors.images import command_line
@@ -105,13 +105,13 @@ class ContainerExecutor(Recreatable):
         self._images = EngineImages(self.client)
         self._volumes = EngineVolumes(self.client)
         self._leftovers = Leftovers(self.client)
-        self._watch = EngineWatch(self.client, self._leftovers, self._describe_again)
+        self._watch = EngineWatch(self.client, self._leftovers, self._refresh_description)
         self._files = TaskFiles(self.client.address)
         self._namespaces = TaskNamespaces(self.client)
         self._networks = LocalNetworks(self.client)
         self._tasks: dict[str, Container] = {}
         self._warned: set[tuple[str, str]] = set()
-        self._is_lasting = self._closed = False
+        self._is_persistent = self._closed = False
 
     def __repr__(self) -> str:
         return f"ContainerExecutor({str(self.client.address)!r})"
@@ -122,7 +122,7 @@ class ContainerExecutor(Recreatable):
             self._description = describe_engine(self.client, self._overrides)
         return self._description
 
-    async def _describe_again(self) -> None:
+    async def _refresh_description(self) -> None:
         self._description = await read_description(self.client, self._overrides)
 
     @property
@@ -146,13 +146,13 @@ class ContainerExecutor(Recreatable):
     async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
         """Remove the containers of the node ``node_id`` except those of ``tasks``, which are looked
         up when they are needed. An engine that does not answer now may do so later."""
-        self._is_lasting = is_lasting
+        self._is_persistent = is_lasting
         self._files.take_up()
-        self._leftovers.belong_to(node_id, {*tasks, *self._tasks})
-        with trio.move_on_after(LATE_S), suppress(SwarmError):
+        self._leftovers.set_owner(node_id, {*tasks, *self._tasks})
+        with trio.move_on_after(LIST_TIMEOUT_S), suppress(SwarmError):
             self._watch.begin()
             await self.client.version()  # fails at once if there is no engine
-            await self._watch.opened()
+            await self._watch.wait_open()
         await self._leftovers.remove()
 
     # -- one task
@@ -170,7 +170,7 @@ class ContainerExecutor(Recreatable):
                 await self._adopt(task.id, found["Id"])
                 return
             auth = task.registry_auth or task.container.registry_auth
-            name, image = await self._images.provide(task.container.image, auth, task.progress)
+            name, image = await self._images.ensure(task.container.image, auth, task.progress)
             command_line(image, task)
             await self.client.version()
             check(task.container, self.client.api, is_podman=self.client.is_podman)
@@ -181,17 +181,17 @@ class ContainerExecutor(Recreatable):
 
     async def _create_on_networks(self, task: TaskContext, name: str, image: Image) -> Container:
         """Create a task's container and its networks; after an error, remove what was created."""
-        labels = {} if self._is_lasting else {PROCESS_LABEL: this_process()}
+        labels = {} if self._is_persistent else {PROCESS_LABEL: this_process()}
         made: list[Container] = []
 
         async def create_in(network: str, endpoints: Endpoints = MappingProxyType({})) -> str:
             with shield_request():
                 made.append(await self._create(task, name, image, labels, network, endpoints))
-                await connect(self.client, made[0].container_id, after_first(endpoints))
+                await connect(self.client, made[0].container_id, remaining_endpoints(endpoints))
             return made[0].container_id
 
         try:
-            endpoints = {} if task.wants_host_network else await self._networks.provide(task)
+            endpoints = {} if task.wants_host_network else await self._networks.ensure(task)
             if task.attach is None:
                 await create_in("host" if task.wants_host_network else "", endpoints)
             else:
@@ -221,12 +221,12 @@ class ContainerExecutor(Recreatable):
         network: str,
         endpoints: Endpoints,
     ) -> Container:
-        await make_ready(self.client, task.container.mounts)
+        await prepare_mounts(self.client, task.container.mounts)
         if self.client.is_podman and podman_loses_no_copy(task.container.mounts):
             self._warn(task, "Podman applies no_copy only to a named volume at a path without ':'")
         files = self._files.write(task.id, task.files.values())
         is_podman = self.client.is_podman
-        body = creation(
+        body = create_body(
             task,
             name,
             files,
@@ -236,10 +236,14 @@ class ContainerExecutor(Recreatable):
             has_selinux=self.client.has_selinux,
         )
         body["Labels"].update(labels)
-        on_first_network(body, endpoints)
+        with_first_endpoint(body, endpoints)
         made = await create(self.client, task.name, body, TASK_LABEL)
         if len(task.task.spec.networks) > len(endpoints) and not network:
-            self._warn(task, "its containers are in the engine's own network", self._lack)
+            self._warn(
+                task,
+                "its containers are in the engine's own network",
+                self._why_networks_unavailable,
+            )
         for warning in items(made.get("Warnings")):
             self._warn(task, f"the engine says: {warning}")
         return Container(
@@ -252,11 +256,11 @@ class ContainerExecutor(Recreatable):
             is_terminal=task.container.tty,
             volumes=tuple(one.source for one in task.container.mounts if one.source),
             progress=task.progress,
-            asked=body["HostConfig"],
+            requested_host_config=body["HostConfig"],
             warn=partial(self._warn, task),
         )
 
-    def _lack(self) -> str:
+    def _why_networks_unavailable(self) -> str:
         """Return why containers do not join networks here, if this host or the engine is the
         cause."""
         reason = self._namespaces.missing or obstacle(self)
@@ -279,7 +283,7 @@ class ContainerExecutor(Recreatable):
                         found = await task.start(partial(self._files.forget, task_id))
                     self._files.leave_placeholders(task_id, found)
                     if health_of(found):
-                        await task.until_healthy(found)
+                        await task.wait_healthy(found)
                 except TaskFailed:
                     await self._namespaces.leave(task_id)
                     raise
@@ -409,7 +413,7 @@ class ContainerExecutor(Recreatable):
         task = await self._get(task_id)
         if task.address:
             return task.address, port
-        return place_of(await task.inspect(), port, protocol)
+        return address_of_port(await task.inspect(), port, protocol)
 
     async def execute(self, task_id: str, command: Command) -> ContainerExecution:
         """Run a command within a task's container."""
@@ -484,7 +488,7 @@ class ContainerExecutor(Recreatable):
 
     async def _close_one(self, task_id: str) -> None:
         with suppress(TaskFailed, TaskGone, TemporaryFailure):
-            await (self.terminate(task_id) if self._is_lasting else self.remove(task_id))
+            await (self.terminate(task_id) if self._is_persistent else self.remove(task_id))
 
     async def __aenter__(self) -> ContainerExecutor:
         return self

@@ -13,7 +13,7 @@ import attrs
 
 from pyswarm.agent import TaskRejected
 from pyswarm.docker.client.engine import fields
-from pyswarm.executors.field_support import Support, names, refuse
+from pyswarm.executors.field_support import Support, names, reject_unsupported
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import ContainerSpec
 
@@ -60,17 +60,19 @@ LIMITS = (
 container, and in the engine's description."""
 
 
-def lost_limits(
-    asked: Mapping[str, Any], container: Mapping[str, Any], lacks: Collection[str]
+def dropped_limits(
+    requested: Mapping[str, Any], container: Mapping[str, Any], lacks: Collection[str]
 ) -> list[str]:
     """Return the limits that a container was created with and does not have: Podman shows the
     container without them, and Docker's description names what it ``lacks``. An engine without a
     network loses published ports."""
     has = fields(container, "HostConfig")
     lost = [
-        name for name, at, kind in LIMITS if asked.get(at) and (kind in lacks or not has.get(at))
+        name
+        for name, at, kind in LIMITS
+        if requested.get(at) and (kind in lacks or not has.get(at))
     ]
-    if asked.get("PortBindings") and not any(
+    if requested.get("PortBindings") and not any(
         fields(container, "NetworkSettings", "Ports").values()
     ):
         lost.append("published ports")
@@ -89,7 +91,7 @@ def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Supp
 def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = False) -> None:
     """Raise :class:`TaskRejected`, with the field's name, for the first field that is set and that
     this kind of engine, at this API version, would drop."""
-    refuse(container, FIELD_SUPPORT)
+    reject_unsupported(container, FIELD_SUPPORT)
     if is_probe(container.healthcheck):  # the node runs it, and the engine never sees it
         container = attrs.evolve(container, healthcheck=None)
     for name, since in SINCE.items():

@@ -32,7 +32,7 @@ NANO = 1_000_000_000
 POLL_S = 2.0  # the interval between two polls of a container that starts
 
 
-def is_checked(found: Mapping[str, Any]) -> bool:
+def has_healthcheck(found: Mapping[str, Any]) -> bool:
     """Return whether a container has a health check."""
     test = items(fields(found, "Config", "Healthcheck").get("Test"))
     return bool(test) and test[0] != "NONE"
@@ -44,7 +44,7 @@ def health_of(found: Mapping[str, Any]) -> str:
     return "" if status == "none" else status
 
 
-def note_of(found: Mapping[str, Any]) -> str:
+def failure_note(found: Mapping[str, Any]) -> str:
     """Return a readable note on a container's failed checks; "" if the last one succeeded."""
     health, check = fields(found, "State", "Health"), fields(found, "Config", "Healthcheck")
     last = items(health.get("Log"))[-1:]
@@ -57,9 +57,9 @@ def note_of(found: Mapping[str, Any]) -> str:
     return health_note(state, failures, retries, why)
 
 
-def unhealthy(found: Mapping[str, Any]) -> Exited:
+def unhealthy_exit(found: Mapping[str, Any]) -> Exited:
     """Return the exit of a task that was ended because its container was unhealthy."""
-    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, note_of(found))
+    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, failure_note(found))
 
 
 async def report_failures(
@@ -72,13 +72,13 @@ async def report_failures(
         await trio.sleep(POLL_S)
         with suppress(SwarmError):
             found = await client.ask("GET", f"/containers/{found['Id']}/json")
-        note = note_of(found)
+        note = failure_note(found)
         if health_of(found) == "starting" and (count := note.partition(":")[0]) != reported:
             reported = count
             report(note)
 
 
-async def keep_checked(
+async def run_checks(
     client: EngineClient, found: Mapping[str, Any], report: Callable[[], None]
 ) -> None:
     """Request checks until the container has ended. ``report`` is called after each."""

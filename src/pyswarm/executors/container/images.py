@@ -26,7 +26,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 
-LOCAL = "localhost"
+LOCAL_REGISTRY = "localhost"
 
 
 class EngineImages:
@@ -37,7 +37,7 @@ class EngineImages:
         self._pulls = Pulls(client)
         self.known: dict[str, Image] = {}
 
-    async def provide(
+    async def ensure(
         self, name: str, auth: str, report: Callable[[str], None] = drop_line
     ) -> tuple[str, Image]:
         """Pull the image if needed; return the engine's name of it, and its description. ``report``
@@ -48,10 +48,10 @@ class EngineImages:
         reference = parse_image(name)
         found = await self._find(reference)
         problem = ""
-        is_own = self._client.is_podman and reference.domain == LOCAL
+        is_own = self._client.is_podman and reference.domain == LOCAL_REGISTRY
         if found is None or not (reference.digest or is_own):
-            is_here = found is not None
-            problem = await self._pulls.pull(reference, auth, report, is_here=is_here)
+            is_present = found is not None
+            problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
             if found is None or not problem:
                 found = await self._find(reference)
         if found is None:
@@ -92,12 +92,12 @@ def image_of(name: str, config: Mapping[str, Any]) -> Image:
         dir=str(config.get("WorkingDir") or ""),
         user=str(config.get("User") or ""),
         stop_signal=str(config.get("StopSignal") or ""),
-        healthcheck=_check(fields(config, "Healthcheck")),
+        healthcheck=_healthcheck_of(fields(config, "Healthcheck")),
         name=name,
     )
 
 
-def _check(response: Mapping[str, Any]) -> Healthcheck | None:
+def _healthcheck_of(response: Mapping[str, Any]) -> Healthcheck | None:
     if not items(response.get("Test")):
         return None
     return Healthcheck(

@@ -18,7 +18,7 @@ from pyswarm.executors.container.ownership import NODE_LABEL, abandoned_containe
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
-LATE_S = 10.0  # how long a starting node waits for the engine's list of containers
+LIST_TIMEOUT_S = 10.0  # how long a starting node waits for the engine's list of containers
 
 
 class Leftovers:
@@ -30,7 +30,7 @@ class Leftovers:
         self.tasks: set[str] = set()
         self._inherited: set[str] = set()  # tasks of earlier runs that were not prepared again
 
-    def belong_to(self, node_id: str, tasks: Iterable[str]) -> None:
+    def set_owner(self, node_id: str, tasks: Iterable[str]) -> None:
         """Set the node that owns the containers, and the tasks that it knows."""
         self._node_id, self.tasks = node_id, set(tasks)
         self._inherited = set(self.tasks)
@@ -46,7 +46,9 @@ class Leftovers:
         """Remove all abandoned containers. An engine that does not answer now may do so later."""
         query = {"all": True, "filters": {"label": [NODE_LABEL]}}
         try:
-            response = await self._client.ask("GET", "/containers/json", query, timeout_s=LATE_S)
+            response = await self._client.ask(
+                "GET", "/containers/json", query, timeout_s=LIST_TIMEOUT_S
+            )
             found = items(response)
             for container_id in abandoned_containers(
                 found, self._node_id, self.tasks, self._inherited
@@ -57,7 +59,7 @@ class Leftovers:
                 "cannot list the containers left by earlier runs of this node: %s", error
             )
 
-    def look_at(self, container_id: str, labels: Mapping[str, str]) -> None:
+    def remove_if_abandoned(self, container_id: str, labels: Mapping[str, str]) -> None:
         """Remove a new container if it is abandoned."""
         if self._node_id and is_abandoned(labels, self._node_id, self.tasks):
             trio.lowlevel.spawn_system_task(self._remove_one, container_id)

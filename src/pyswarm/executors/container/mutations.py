@@ -16,20 +16,20 @@ from pyswarm.agent import TemporaryFailure
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, items
 
 # how long an engine may refuse to remove a container before the agent gets the error
-REFUSED_S = 10.0
+REFUSAL_TIMEOUT_S = 10.0
 RETRY_S = 0.1
 
-RETRY_FOR_S = 60.0  # how long the answer to a change is awaited, even after cancellation
+SHIELD_S = 60.0  # how long the answer to a change is awaited, even after cancellation
 
 
 @contextmanager
 def shield_request() -> Iterator[None]:
-    """Run the block to its end despite cancellation, within :data:`RETRY_FOR_S`: an engine that
+    """Run the block to its end despite cancellation, within :data:`SHIELD_S`: an engine that
     still handles a request would otherwise start what has just been stopped."""
-    with trio.move_on_after(RETRY_FOR_S, shield=True) as scope:
+    with trio.move_on_after(SHIELD_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:
-        raise TemporaryFailure(f"the engine did not answer within {RETRY_FOR_S:g} s")
+        raise TemporaryFailure(f"the engine did not answer within {SHIELD_S:g} s")
 
 
 async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any] | None:
@@ -44,7 +44,7 @@ async def create(
 ) -> Mapping[str, Any]:
     """Create a container and return the engine's answer. ``label`` is the one in ``body`` that no
     other container has: an existing container with it is replaced."""
-    until = trio.current_time() + REFUSED_S
+    until = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
             made = await client.ask("POST", "/containers/create", {"name": name}, body)
@@ -69,7 +69,7 @@ async def delete(client: EngineClient, container_id: str) -> None:
     (Podman's 500). The agent repeats an operation that is still refused then.
     """
     path = f"/containers/{container_id}"
-    until = trio.current_time() + REFUSED_S
+    until = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
             await client.ask("DELETE", path, {"force": True, "v": True})

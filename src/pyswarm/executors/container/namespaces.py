@@ -32,10 +32,15 @@ import trio
 from pyswarm.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
 from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane.host_ports import in_namespace
-from pyswarm.dataplane.hosts_files import HOSTS, INSIDE, hosts_file
+from pyswarm.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.executors.container.mutations import create, delete, shield_request
-from pyswarm.executors.container.networks import Endpoints, after_first, connect, on_first_network
+from pyswarm.executors.container.networks import (
+    Endpoints,
+    connect,
+    remaining_endpoints,
+    with_first_endpoint,
+)
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
 from pyswarm.executors.process.sandbox_plan import resolver_file
 
@@ -43,7 +48,7 @@ REPOSITORY = "localhost/pyswarm-holder"
 PROGRAM = "holder"
 HOLDER_NAME = "pyswarm-network-"
 
-BEGIN_S, LOOK_S = 2.0, 0.02
+START_TIMEOUT_S, POLL_S = 2.0, 0.02
 """How long, and at what interval, to check that a container runs its program: an engine reports it
 as started just before that."""
 
@@ -51,7 +56,7 @@ NAME_LENGTH = 12  # the digits of a container's id that are its default host nam
 
 FILE_BYTES_MAX = 1024 * 1024  # of a hosts file or resolv.conf, which its container can change
 
-SLEEPERS: Mapping[str, tuple[int, str]] = {
+SLEEP_PROGRAMS: Mapping[str, tuple[int, str]] = {
     # pause: mov eax, 34; syscall; jmp pause
     "x86_64": (62, "b822000000 0f05 ebf7"),
     # ppoll(0, 0, 0, 0): mov x0..x3, 0; mov x8, 73; svc 0; b ppoll
@@ -68,7 +73,7 @@ class Holders:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._making = trio.Lock()
+        self._create_lock = trio.Lock()
 
     async def create(
         self,
@@ -95,37 +100,37 @@ class Holders:
                 "LogConfig": {"Type": "none"},
             },
         }
-        on_first_network(body, endpoints)
+        with_first_endpoint(body, endpoints)
         # People search for a task's container by its service's name: this one must not match.
         name = HOLDER_NAME + token
-        async with self._making:  # the first one may have to upload the image
+        async with self._create_lock:  # the first one may have to upload the image
             try:
                 await create(self._client, name, body, HOLDER_LABEL)
             except NoSuchObject:
                 query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
                 query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # which marks its events
-                await self._client.ask("POST", "/images/create", query, image(machine()))
+                await self._client.ask("POST", "/images/create", query, holder_image(machine()))
                 await create(self._client, name, body, HOLDER_LABEL)
-        await connect(self._client, name, after_first(endpoints))
+        await connect(self._client, name, remaining_endpoints(endpoints))
 
     async def start(self, holder: str) -> Mapping[str, Any]:
         """Start a holder, and return its description as soon as it runs its program."""
         await self._client.ask("POST", f"/containers/{holder}/start")
-        until = trio.current_time() + BEGIN_S
+        until = trio.current_time() + START_TIMEOUT_S
         while True:
             found = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
             state = fields(found, "State")
             if not state.get("Running"):
                 what = "the engine has ended the container of the task's networks"
                 raise TemporaryFailure(what)
-            if _runs(int(state.get("Pid") or 0), PROGRAM):
+            if _runs_program(int(state.get("Pid") or 0), PROGRAM):
                 return found
             if trio.current_time() > until:
                 raise TaskFailed(
                     f"the engine at {self._client.address} does not run on this host",
                     hint="with PYSWARM_HOST_NETWORK=1 the node leaves networks to the engine",
                 )
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
 
 class TaskNamespaces:
@@ -144,7 +149,7 @@ class TaskNamespaces:
             return "overlay networking needs an engine of this host"
         if owner[0] != 0:
             return "overlay networking needs an engine that runs as root"
-        if not self._client.is_podman and machine() not in SLEEPERS:
+        if not self._client.is_podman and machine() not in SLEEP_PROGRAMS:
             return f"overlay networking needs Podman on {machine()}"
         return ""
 
@@ -242,8 +247,8 @@ def in_container(task: TaskContext) -> TaskContext:
     task = in_namespace(task)
     env = {name: value for name, value in task.env.items() if name != HOSTS}  # a path of the host
     etc = [
-        _etc("hosts", hosts_file(task)),
-        _etc("resolv.conf", resolver_file(task.container, INSIDE)),
+        _etc_file("hosts", hosts_file(task)),
+        _etc_file("resolv.conf", resolver_file(task.container, NAMESPACE_DNS_ADDRESS)),
     ]
     return attrs.evolve(task, env=env, files={**{one.path: one for one in etc}, **task.files})
 
@@ -251,27 +256,27 @@ def in_container(task: TaskContext) -> TaskContext:
 def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
     """Return the hosts file with the default host name, which is known only once the container
     exists; nothing if the service sets the name or the file."""
-    if task.container.hostname or task.files["/etc/hosts"] != _etc("hosts", hosts_file(task)):
+    if task.container.hostname or task.files["/etc/hosts"] != _etc_file("hosts", hosts_file(task)):
         return []
     container = attrs.evolve(task.container, hostname=container_id[:NAME_LENGTH])
-    return [_etc("hosts", hosts_file(attrs.evolve(task, container=container)))]
+    return [_etc_file("hosts", hosts_file(attrs.evolve(task, container=container)))]
 
 
 def hostname_file(task: TaskContext, container_id: str = "") -> TaskFile | None:
     """Return an ``/etc/hostname`` to replace the one that Docker would mount from the holder; None
     if the service provides the file."""
-    file = _etc("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
+    file = _etc_file("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
     targets = (*task.files, *(one.target for one in task.container.mounts))
     return None if file.path in targets else file
 
 
-def _etc(name: str, text: str) -> TaskFile:
+def _etc_file(name: str, text: str) -> TaskFile:
     return TaskFile("config", name, f"/etc/{name}", text.encode(), "0", "0", 0o644)
 
 
-def program(name: str) -> bytes:
+def holder_program(name: str) -> bytes:
     """Return the program that sleeps on a machine of this name, in the ELF format."""
-    number, instructions = SLEEPERS[name]
+    number, instructions = SLEEP_PROGRAMS[name]
     code, start, head = bytes.fromhex(instructions), 0x400000, 64 + 56
     size = head + len(code)
     return (
@@ -283,9 +288,9 @@ def program(name: str) -> bytes:
     )
 
 
-def image(name: str) -> bytes:
+def holder_image(name: str) -> bytes:
     """Return the file tree of the holder image."""
-    data, out = program(name), io.BytesIO()
+    data, out = holder_program(name), io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         file = tarfile.TarInfo(PROGRAM)
         file.mode, file.size = 0o755, len(data)
@@ -293,7 +298,7 @@ def image(name: str) -> bytes:
     return out.getvalue()
 
 
-def _runs(pid: int, name: str) -> bool:
+def _runs_program(pid: int, name: str) -> bool:
     """Return whether the process is one of this host, with this program."""
     try:
         return os.readlink(f"/proc/{pid}/exe") == f"/{name}"

@@ -19,7 +19,7 @@ from pyswarm.model.objects import PREDEFINED_LABEL, Network
 
 NETWORK_LABEL = "org.pyswarm.network.id"
 
-ENGINES_OWN = frozenset(("bridge", "host", "none", "podman"))
+PREDEFINED_NETWORKS = frozenset(("bridge", "host", "none", "podman"))
 
 Endpoints = Mapping[str, Mapping[str, Any]]
 """The ``EndpointSettings`` of a container, by the name of each network."""
@@ -30,20 +30,20 @@ class LocalNetworks:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._of_task: dict[str, list[str]] = {}  # the names of each task's networks
+        self._by_task: dict[str, list[str]] = {}  # the names of each task's networks
         self._lock = trio.Lock()
 
     def adopt(self, task_id: str, found: Mapping[str, Any]) -> None:
         """Note the networks of a container from before a restart of the node."""
-        self._of_task[task_id] = list(fields(found, "NetworkSettings", "Networks"))
+        self._by_task[task_id] = list(fields(found, "NetworkSettings", "Networks"))
 
-    async def provide(self, task: TaskContext) -> Endpoints:
+    async def ensure(self, task: TaskContext) -> Endpoints:
         """Create the task's node-local networks, and return its container's endpoints there."""
-        self._of_task[task.id] = [one.spec.name for one in task.local_networks]
+        self._by_task[task.id] = [one.spec.name for one in task.local_networks]
         aliases = {one.network_id: list(one.aliases) for one in task.task.networks}
         for network in task.local_networks:
             async with self._lock:
-                await provide(self._client, network)
+                await ensure_network(self._client, network)
         return {
             one.spec.name: {} if _is_predefined(one) else {"Aliases": aliases[one.id]}
             for one in task.local_networks
@@ -51,12 +51,12 @@ class LocalNetworks:
 
     async def release(self, task_id: str) -> None:
         """Remove the networks that only this task used."""
-        for name in set(self._of_task.get(task_id, ())) - ENGINES_OWN:
+        for name in set(self._by_task.get(task_id, ())) - PREDEFINED_NETWORKS:
             async with self._lock:
-                self._of_task[task_id].remove(name)
-                if not any(name in names for names in self._of_task.values()):
+                self._by_task[task_id].remove(name)
+                if not any(name in names for names in self._by_task.values()):
                     await remove(self._client, name)
-        self._of_task.pop(task_id, None)
+        self._by_task.pop(task_id, None)
 
 
 async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
@@ -68,7 +68,7 @@ async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
     return {}
 
 
-async def provide(client: EngineClient, network: Network) -> None:
+async def ensure_network(client: EngineClient, network: Network) -> None:
     """Create the engine's network for a node-local network of the swarm, unless it exists."""
     if _is_predefined(network):
         return
@@ -77,11 +77,11 @@ async def provide(client: EngineClient, network: Network) -> None:
         return
     if found:  # it was left by an earlier network of the same name
         await client.ask("DELETE", f"/networks/{found['Id']}")
-    await client.ask("POST", "/networks/create", None, _creation(network))
+    await client.ask("POST", "/networks/create", None, _create_body(network))
 
 
 async def remove(client: EngineClient, name: str) -> None:
-    """Remove the network that :func:`provide` created, unless a container still uses it."""
+    """Remove the network that :func:`ensure_network` created, unless a container still uses it."""
     with suppress(EngineRefusal):
         found = await find_network(client, name)
         is_labelled = NETWORK_LABEL in fields(found, "Labels")
@@ -89,7 +89,7 @@ async def remove(client: EngineClient, name: str) -> None:
             await client.ask("DELETE", f"/networks/{found['Id']}")
 
 
-def on_first_network(body: dict[str, Any], endpoints: Endpoints) -> None:
+def with_first_endpoint(body: dict[str, Any], endpoints: Endpoints) -> None:
     """Put the first endpoint into a new container's body. Older engines accept only one."""
     for name, settings in list(endpoints.items())[:1]:
         body["HostConfig"]["NetworkMode"] = name
@@ -103,8 +103,8 @@ async def connect(client: EngineClient, container_id: str, endpoints: Endpoints)
         await client.ask("POST", f"/networks/{quote(name, safe='')}/connect", None, body)
 
 
-def after_first(endpoints: Endpoints) -> Endpoints:
-    """Return the endpoints that :func:`on_first_network` leaves out."""
+def remaining_endpoints(endpoints: Endpoints) -> Endpoints:
+    """Return the endpoints that :func:`with_first_endpoint` leaves out."""
     return dict(list(endpoints.items())[1:])
 
 
@@ -112,7 +112,7 @@ def _is_predefined(network: Network) -> bool:
     return PREDEFINED_LABEL in network.spec.labels
 
 
-def _creation(network: Network) -> dict[str, Any]:
+def _create_body(network: Network) -> dict[str, Any]:
     spec = network.spec
     body = {"Name": spec.name, "Driver": spec.driver, "CheckDuplicate": True}
     if spec.config_from:  # the engine refuses all other settings, even labels

@@ -28,7 +28,7 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 @cache
-def _here() -> str:
+def _host_identity() -> str:
     """Return the host's boot id, and the namespace of its processes."""
     try:
         return f"{_BOOT.read_text().strip()}/{os.stat('/proc/self/ns/pid').st_ino}"
@@ -36,7 +36,7 @@ def _here() -> str:
         return ""
 
 
-def _start(pid: int) -> str:
+def _start_time(pid: int) -> str:
     """Return when a process began, in the kernel's ticks; "" if it does not exist."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
@@ -47,14 +47,19 @@ def _start(pid: int) -> str:
 
 def this_process() -> str:
     """Return this process's identity for the label."""
-    return f"{_here()}/{os.getpid()}/{_start(os.getpid())}"
+    return f"{_host_identity()}/{os.getpid()}/{_start_time(os.getpid())}"
 
 
 def has_ended(process: str) -> bool:
     """Return whether the process of a label has certainly ended."""
     here, _, rest = process.rpartition("/")
     here, _, pid = here.rpartition("/")
-    return bool(here) and here == _here() and pid.isdecimal() and _start(int(pid)) != rest
+    return (
+        bool(here)
+        and here == _host_identity()
+        and pid.isdecimal()
+        and _start_time(int(pid)) != rest
+    )
 
 
 def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]) -> bool:

@@ -50,13 +50,13 @@ def host_ports(found: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     return tuple(ports)
 
 
-def place_of(found: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
+def address_of_port(found: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
     """Return the address at which this host reaches a port of a container."""
     if fields(found, "HostConfig").get("NetworkMode") == "host":
         return LOOPBACK, port
     for network in fields(found, "NetworkSettings", "Networks").values():
         address, gateway = fields(network).get("IPAddress"), fields(network).get("Gateway")
-        if address and gateway and _is_own(gateway):
+        if address and gateway and _is_host_address(gateway):
             return address, port
     published: Sequence[Any] = items(
         fields(found, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
@@ -65,7 +65,7 @@ def place_of(found: Mapping[str, Any], port: int, protocol: str) -> tuple[str, i
     return (LOOPBACK, numbers[0]) if numbers else None
 
 
-def _is_own(address: str) -> bool:
+def _is_host_address(address: str) -> bool:
     """Return whether this host has an address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:

@@ -23,7 +23,7 @@ PROGRESS_INTERVAL_S = 2.0
 """The time between two progress messages of a pull. A shorter pull sends none, which saves the
 swarm a write."""
 
-HEARD_S = 30.0  # how long a registry may be silent before the local image is used
+REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local image is used
 MB = 1_000_000
 
 DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
@@ -36,7 +36,7 @@ class PullProgress:
     def __init__(self, name: str) -> None:
         self._name = name
         self._bytes: dict[str, int] = {}
-        self._here: set[str] = set()
+        self._complete_layers: set[str] = set()
 
     def note(self, message: Mapping[str, Any]) -> None:
         """Process one line of the engine's response. Docker and Podman use the same messages."""
@@ -48,14 +48,14 @@ class PullProgress:
         if status == "Downloading":
             self._bytes[layer] = max(known, int(response.get("current") or 0))
         if status in DOWNLOADED:
-            self._here.add(layer)
+            self._complete_layers.add(layer)
             self._bytes[layer] = max(known, int(response.get("total") or 0))
 
     def __str__(self) -> str:
         if not self._bytes:
             return f"pulling {self._name}"
         size = sum(self._bytes.values()) / MB
-        layers = f"{len(self._here)} of {len(self._bytes)} layers"
+        layers = f"{len(self._complete_layers)} of {len(self._bytes)} layers"
         return f"pulling {self._name}: {layers}, {size:.0f} MB"
 
 
@@ -75,37 +75,39 @@ class Pulls:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._under_way: dict[str, _Pull] = {}
+        self._in_progress: dict[str, _Pull] = {}
 
     async def pull(
-        self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_here: bool
+        self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_present: bool
     ) -> str:
         """Pull ``image``, or wait for a pull in progress; return why it failed, or "".
 
         ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. If the registry
-        is silent, a pull of an image that ``is_here`` is given up. Raises ``Unavailable``.
+        is silent, a pull of an image that is already present is given up. Raises ``Unavailable``.
         """
         name = str(image)
-        while (other := self._under_way.get(name)) is not None:
+        while (other := self._in_progress.get(name)) is not None:
             async with _reporting(report, other.progress):
                 await other.ended.wait()
             if other.is_over and other.auth == auth:
                 return other.problem
-        pull = self._under_way[name] = _Pull(auth, PullProgress(name))
+        pull = self._in_progress[name] = _Pull(auth, PullProgress(name))
         try:
             async with _reporting(report, pull.progress):
-                pull.problem = await self._pull(image, pull, HEARD_S if is_here else inf)
+                pull.problem = await self._pull(
+                    image, pull, REGISTRY_SILENCE_S if is_present else inf
+                )
             pull.is_over = True
         finally:
-            del self._under_way[name]
+            del self._in_progress[name]
             pull.ended.set()
         return pull.problem
 
-    async def _pull(self, image: ImageReference, pull: _Pull, patience_s: float) -> str:
+    async def _pull(self, image: ImageReference, pull: _Pull, silence_s: float) -> str:
         """Pull the image. An engine answers 200 first, and then perhaps with an error."""
         query = {"fromImage": image.name, "tag": image.digest or image.tag}
         headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
-        with trio.move_on_after(patience_s) as silence:
+        with trio.move_on_after(silence_s) as silence:
             try:
                 path = "/images/create"
                 async with self._client.open("POST", path, query, headers=headers) as reply:
@@ -119,7 +121,7 @@ class Pulls:
             except EngineRefusal as refusal:
                 return refusal.message
             return ""
-        return f"the registry did not respond for {patience_s:g} s"
+        return f"the registry did not respond for {silence_s:g} s"
 
 
 def _reporting(

@@ -34,7 +34,7 @@ def exit_status(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
         return Exited(KILLED, "the engine no longer knows its exit status")
     code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
     may_be_untold = is_podman and code == KILLED and fields(found, "HostConfig").get("Memory")
-    if state.get("OOMKilled") or (may_be_untold and had_no_memory(str(found["Id"]))):
+    if state.get("OOMKilled") or (may_be_untold and was_oom_killed(str(found["Id"]))):
         reason = OUT_OF_MEMORY
     return Exited(code, reason)
 
@@ -68,7 +68,7 @@ READ_ALL, SIZE = 3, 10  # actions of syslog(2)
 libc: ctypes.CDLL = ctypes.CDLL(None)
 
 
-def had_no_memory(container_id: str) -> bool:
+def was_oom_killed(container_id: str) -> bool:
     """Return whether the kernel log shows an out-of-memory kill in this container.
 
     On cgroups v1, Podman does not notice an out-of-memory kill. The kernel log names the control

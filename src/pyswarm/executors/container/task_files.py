@@ -35,7 +35,7 @@ class TaskFiles:
     def __init__(self, engine: EngineAddress) -> None:
         self._engine = engine
         self._root = TemporaryDirectory(MEMORY_PLACE)
-        self._earlier: dict[Path, TemporaryDirectory] = {}  # the roots of earlier runs
+        self._earlier_roots: dict[Path, TemporaryDirectory] = {}  # the roots of earlier runs
 
     def write(self, task_id: str, files: Iterable[TaskFile]) -> dict[str, str]:
         """Write the files of a task. Return their paths on the host by their paths in the
@@ -45,7 +45,7 @@ class TaskFiles:
         """
         found: dict[str, str] = {}
         for file in files:
-            path = self._of(task_id) / f"{file.kind}s" / relative(file)
+            path = self._directory_of(task_id) / f"{file.kind}s" / relative(file)
             self._write(path, file)
             found[file.path] = str(path)
         return found
@@ -56,16 +56,16 @@ class TaskFiles:
         Programs find their container by that path in ``/proc/self/mountinfo``. The id is known only
         after the mounts are fixed, but a link is followed when the container starts.
         """
-        link = self._of(task_id) / f"{file.kind}s" / relative(file)
-        path = self._of(task_id) / "docker" / "containers" / container_id / link.name
+        link = self._directory_of(task_id) / f"{file.kind}s" / relative(file)
+        path = self._directory_of(task_id) / "docker" / "containers" / container_id / link.name
         self._write(path, file)
         link.unlink()
         link.symlink_to(path)
 
     def _write(self, path: Path, file: TaskFile) -> None:
-        with _created(path) as out:
+        with _create_file(path) as out:
             out.write(file.data)
-            self._give(out.fileno(), file, path)
+            self._set_owner(out.fileno(), file, path)
 
     def seccomp(self, task: TaskContext, *, is_path: bool) -> str:
         """Return the service's own profile, or the path of a file with it, which an engine reads
@@ -74,8 +74,8 @@ class TaskFiles:
         profile = privileges.seccomp_profile if privileges is not None else b""
         if not profile or not is_path:
             return profile.decode()
-        path = self._of(task.id) / "engine" / "seccomp.json"
-        with _created(path) as out:
+        path = self._directory_of(task.id) / "engine" / "seccomp.json"
+        with _create_file(path) as out:
             out.write(profile)
         return str(path)
 
@@ -85,7 +85,7 @@ class TaskFiles:
 
     def forget(self, task_id: str) -> None:
         """Remove the names of a task's files; a running container keeps the contents."""
-        for root in (self._root, *self._earlier.values()):
+        for root in (self._root, *self._earlier_roots.values()):
             if root.path is not None:
                 shutil.rmtree(root.path / task_id, ignore_errors=True)
 
@@ -106,24 +106,26 @@ class TaskFiles:
         """Recreate the directory of an earlier run. Raises ``OSError`` if the name is taken."""
         if root == self._root.path:
             directory = self._root
-        elif root in self._earlier or not os.path.lexists(root):
-            directory = self._earlier.setdefault(root, TemporaryDirectory(MEMORY_PLACE, root.name))
+        elif root in self._earlier_roots or not os.path.lexists(root):
+            directory = self._earlier_roots.setdefault(
+                root, TemporaryDirectory(MEMORY_PLACE, root.name)
+            )
         else:
             directory = None
         if directory is None or directory.ensure() != root:
             raise FileExistsError(root)
 
     def close(self) -> None:
-        for root in (self._root, *self._earlier.values()):
+        for root in (self._root, *self._earlier_roots.values()):
             root.close()
-        self._earlier = {}
+        self._earlier_roots = {}
 
-    def _of(self, task_id: str) -> Path:
+    def _directory_of(self, task_id: str) -> Path:
         if self._root.path is None and not is_memory(MEMORY_PLACE):
             raise TaskRejected(f"secrets are kept in memory, but {MEMORY_PLACE} is not a tmpfs")
         return self._root.ensure() / task_id
 
-    def _give(self, fd: int, file: TaskFile, path: Path) -> None:
+    def _set_owner(self, fd: int, file: TaskFile, path: Path) -> None:
         """Set owner and mode. Root in a rootless engine's containers is the engine's user."""
         if not (file.uid.isdecimal() and file.gid.isdecimal()):
             raise TaskRejected(f"{file.kind} {file.name}: its owner must be a numeric uid and gid")
@@ -132,16 +134,18 @@ class TaskFiles:
             os.fchown(fd, *(user if user[0] else (int(file.uid), int(file.gid))))
         os.fchmod(fd, file.mode & 0o7777)
         if (file.uid, file.gid) != ("0", "0") and (user[0] or not is_root):
-            _give_within(user, is_root, file, path)
+            _chown_in_user_namespace(user, is_root, file, path)
 
 
-def _created(path: Path) -> BinaryIO:
+def _create_file(path: Path) -> BinaryIO:
     make_directory(path.parent, 0o711)
     path.unlink(missing_ok=True)
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
 
 
-def _give_within(user: tuple[int, int], is_root: bool, file: TaskFile, path: Path) -> None:
+def _chown_in_user_namespace(
+    user: tuple[int, int], is_root: bool, file: TaskFile, path: Path
+) -> None:
     """Give a file to a user of a rootless engine's containers: one of the host's subordinate users
     (``/etc/subuid``), which exist only in a user namespace like that of the containers."""
     command = ["unshare", "--map-root-user", "--map-auto"]

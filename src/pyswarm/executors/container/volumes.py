@@ -57,7 +57,7 @@ class EngineVolumes:
             raise FailedPrecondition(refusal.message) from None
 
 
-async def make_ready(client: EngineClient, mounts: Iterable[Mount]) -> None:
+async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
     """Create the volumes for which a task sets a driver, options or labels; an existing one stays
     as it is. Docker would do so with the container; Podman silently creates a plain one.
 

@@ -24,10 +24,11 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 """Pause before the stream is opened again: an engine that restarts takes a few seconds."""
 
-PULSE_S = 5.0  # the interval between two pings of the engine while its stream of events is open
+# The interval between two pings of the engine while its stream of events is open.
+PING_INTERVAL_S = 5.0
 REFRESH_S = 60.0  # the interval between two descriptions, which are expensive for Podman
 
-SUBSCRIBING_S = (1.0, 2.0, 4.0, 8.0, 16.0)
+RECHECK_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Pauses after which all tasks ask again once the stream is open. An engine answers the request
 before it subscribes, and what happens in between has no event."""
 
@@ -35,7 +36,7 @@ STATE_EVENTS = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "
 """Events that may change a container's state. Engines send many others, such as each health
 check."""
 
-MORTAL = (
+LIVE_RESTORE_HINT = (
     'Docker stops its containers when it exits, unless its daemon.json has {"live-restore": true}'
 )
 
@@ -63,7 +64,7 @@ class EngineWatch:
         self, client: EngineClient, leftovers: Leftovers, refresh: Callable[[], Awaitable[None]]
     ) -> None:
         self.outage: str = ""  # why the stream cannot be opened
-        self.breaks: int = 0  # how often the stream has ended or failed to open
+        self.disconnects: int = 0  # how often the stream has ended or failed to open
         self._refresh = refresh
         self._client = client
         self._leftovers = leftovers
@@ -95,7 +96,7 @@ class EngineWatch:
             self._scope = trio.CancelScope()
             trio.lowlevel.spawn_system_task(self._run, self._scope)
 
-    async def opened(self) -> None:
+    async def wait_open(self) -> None:
         """Wait until the stream is open."""
         self.begin()
         await self._is_open.wait()
@@ -119,29 +120,29 @@ class EngineWatch:
         with scope:
             while True:
                 try:
-                    async with beside(self._look_after):
+                    async with beside(self._ping_loop):
                         await self._listen()
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 except SwarmError as error:
-                    self._lost(error)
+                    self._record_outage(error)
                 except Exception:
                     logger.exception("the engine's events cannot be read")
-                self.breaks += 1
+                self.disconnects += 1
                 if self._is_open.is_set():  # otherwise tasks wait for this event
                     self._is_open = trio.Event()
                 self._notify_all()
                 self._client.forget_version()  # another engine may replace it
                 await trio.sleep(next(pauses))
 
-    async def _look_after(self) -> None:
+    async def _ping_loop(self) -> None:
         """Check an engine whose stream is silent: it may hang."""
         while True:
-            await trio.sleep(PULSE_S)
+            await trio.sleep(PING_INTERVAL_S)
             await self._client.ping()
 
-    async def _keep_described(self) -> None:
+    async def _refresh_loop(self) -> None:
         """Notice that the engine was upgraded, or that its host was resized."""
-        if not self.breaks:
+        if not self.disconnects:
             await trio.sleep(REFRESH_S)
         while True:
             with suppress(SwarmError):
@@ -149,24 +150,24 @@ class EngineWatch:
             await trio.sleep(REFRESH_S)
 
     async def _notify_again(self) -> None:
-        for pause in SUBSCRIBING_S:
+        for pause in RECHECK_DELAYS_S:
             await trio.sleep(pause)
             self._notify_all()
 
-    def _lost(self, error: SwarmError) -> None:
+    def _record_outage(self, error: SwarmError) -> None:
         """Record the latest reason for the loss, and log the first."""
         is_new, self.outage = not self.outage, error.message
         if is_new:
             logger.warning("this node takes no tasks until its engine is back: %s", error)
             if self.stops_containers:
-                logger.warning(MORTAL)
+                logger.warning(LIVE_RESTORE_HINT)
 
     async def _listen(self) -> None:
         query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
         async with (
             self._client.open("GET", "/events", query) as reply,
             beside(self._notify_again),
-            beside(self._keep_described),
+            beside(self._refresh_loop),
         ):
             if self.outage:
                 logger.warning("the engine at %s answers again", self._client.address)
@@ -178,6 +179,8 @@ class EngineWatch:
                 action = str(event.get("Action") or event.get("status") or "")
                 container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
                 if action == "create":
-                    self._leftovers.look_at(container_id, fields(event, "Actor", "Attributes"))
+                    self._leftovers.remove_if_abandoned(
+                        container_id, fields(event, "Actor", "Attributes")
+                    )
                 elif action.partition(":")[0] in STATE_EVENTS:
                     self.notify(container_id)

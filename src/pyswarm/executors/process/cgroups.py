@@ -56,7 +56,7 @@ class Cgroups:
             rows = (line.split(":", 2) for line in lines)
             paths = {name: path for _, names, path in rows for name in names.split(",")}
             if (root / "cgroup.controllers").exists():
-                version, there = 2, _words(root, "controllers")
+                version, there = 2, _read_words(root, "controllers")
                 own = dict.fromkeys(CONTROLLERS, _own_group(root, paths.get("", "/")))
             else:
                 version, there = 1, list(paths)
@@ -75,7 +75,7 @@ class Cgroups:
         """
         made: list[str] = []
         try:
-            for controller, files in self._values(wanted).items():
+            for controller, files in self._limit_files(wanted).items():
                 directory = self._parent(self._own[controller]) / task_id
                 make_directory(directory, 0o755)
                 made.append(str(directory))
@@ -105,14 +105,15 @@ class Cgroups:
     def _delegate(self, own: Path, parent: Path) -> None:
         """Enable the controllers for the tasks' groups."""
         wanted = " ".join(f"+{name}" for name in self._own)
-        if not set(self._own) <= set(_words(own, "controllers")):  # a unit without Delegate=yes
+        # A systemd unit without Delegate=yes lacks the controllers.
+        if not set(self._own) <= set(_read_words(own, "controllers")):
             for above in reversed(own.parents):
                 if (above / "cgroup.controllers").exists():
                     _write(above / "cgroup.subtree_control", wanted)
         for _ in range(ATTEMPTS):
             # The root may have processes. Elsewhere the kernel would accept "cpu" and "pids" in a
             # group with processes, but make it a threaded one, whose children cannot take any.
-            if (own / "cgroup.type").exists() and _words(own, "procs"):
+            if (own / "cgroup.type").exists() and _read_words(own, "procs"):
                 make_directory(own / LEAF, 0o755)
                 _move_processes(own, own / LEAF)
             try:
@@ -123,7 +124,7 @@ class Cgroups:
                     raise
         _write(parent / "cgroup.subtree_control", wanted)
 
-    def _values(self, wanted: ResourceRequirements) -> dict[str, dict[str, str]]:
+    def _limit_files(self, wanted: ResourceRequirements) -> dict[str, dict[str, str]]:
         limits = wanted.limits
         values: dict[str, dict[str, str]] = {}
         if limits.nano_cpus:
@@ -134,12 +135,12 @@ class Cgroups:
                 else {"cpu.cfs_period_us": str(PERIOD_US), "cpu.cfs_quota_us": str(quota)}
             )
         if limits.memory_bytes:
-            values["memory"] = self._memory(limits.memory_bytes, wanted)
+            values["memory"] = self._memory_limit_files(limits.memory_bytes, wanted)
         if limits.pids:
             values["pids"] = {"pids.max": str(limits.pids)}
         return values
 
-    def _memory(self, memory: int, wanted: ResourceRequirements) -> dict[str, str]:
+    def _memory_limit_files(self, memory: int, wanted: ResourceRequirements) -> dict[str, str]:
         """Return the memory limits. Docker's default for swap: as much as memory."""
         swap = memory if wanted.swap_bytes is None else wanted.swap_bytes
         files: dict[str, str] = {}
@@ -191,12 +192,12 @@ def _own_group(mount: Path, path: str) -> Path:
     return group.parent if group.name == LEAF else group
 
 
-def _words(group: Path, name: str) -> list[str]:
+def _read_words(group: Path, name: str) -> list[str]:
     return (group / f"cgroup.{name}").read_text(encoding="ascii").split()
 
 
 def _move_processes(source: Path, target: Path) -> None:
-    for pid in _words(source, "procs"):
+    for pid in _read_words(source, "procs"):
         if pid != "0":  # a process of another pid namespace
             with suppress(ProcessLookupError):
                 _write(target / "cgroup.procs", pid)

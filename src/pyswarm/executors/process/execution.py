@@ -27,7 +27,7 @@ from pyswarm.model.engine import Command
 
 CHUNK_BYTES = 65536  # a pipe holds as much
 # the most to read after its exit, since processes that it left behind may write forever
-LAST_BYTES_MAX = 1 << 20
+AFTER_EXIT_BYTES_MAX = 1 << 20
 MESSAGE_BYTES_MAX = 4096
 KILLED = 128 + signal.SIGKILL
 CANNOT_RUN, NOT_FOUND = 126, 127
@@ -85,10 +85,10 @@ class Execution:
         self._tty = command.tty
         self._stdin = -1
         self._outputs: dict[str, int] = {}
-        self._last_bytes = LAST_BYTES_MAX
-        self._theirs: list[int] = []
-        self._line, theirs = fork.socket_pair()
-        self._theirs.append(theirs.detach())
+        self._bytes_after_exit = AFTER_EXIT_BYTES_MAX
+        self._child_fds: list[int] = []
+        self._socket, theirs = fork.socket_pair()
+        self._child_fds.append(theirs.detach())
         try:
             if command.tty:
                 self._open_terminal(command)
@@ -102,7 +102,7 @@ class Execution:
     def _open_terminal(self, command: Command) -> None:
         ours, theirs = os.openpty()
         self._outputs["stdout"] = ours
-        self._theirs += [theirs, os.dup(theirs), os.dup(theirs)]
+        self._child_fds += [theirs, os.dup(theirs), os.dup(theirs)]
         os.set_blocking(ours, False)
         if command.stdin:
             self._stdin = os.dup(ours)
@@ -115,7 +115,7 @@ class Execution:
             os.set_blocking(self._stdin, False)
         else:
             theirs = os.open(os.devnull, os.O_RDONLY)
-        self._theirs.append(theirs)
+        self._child_fds.append(theirs)
         for name, wanted in (("stdout", command.stdout), ("stderr", command.stderr)):
             if wanted:
                 ours, theirs = os.pipe()
@@ -123,24 +123,24 @@ class Execution:
                 os.set_blocking(ours, False)
             else:
                 theirs = os.open(os.devnull, os.O_WRONLY)
-            self._theirs.append(theirs)
+            self._child_fds.append(theirs)
 
-    # -- its beginning and its end, as the supervisor tells
+    # -- start and end, as reported by the supervisor
 
     @property
     def theirs(self) -> tuple[int, ...]:
         """The descriptors for the supervisor."""
-        return tuple(self._theirs)
+        return tuple(self._child_fds)
 
     def close_theirs(self) -> None:
         """Close the supervisor's descriptors after sending them, or instead of it."""
-        while self._theirs:
-            os.close(self._theirs.pop())
+        while self._child_fds:
+            os.close(self._child_fds.pop())
 
     async def begin(self, frame: bytes) -> str:
         """Start the command. Return "", or the error as ``STEP ERRNO TEXT``."""
         received = b""
-        stream = trio.SocketStream(trio.socket.from_stdlib_socket(self._line))
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(self._socket))
         async with stream:
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(frame)
@@ -179,14 +179,14 @@ class Execution:
             for name, fd in list(self._outputs.items()):
                 data = self._read_some(name, fd)
                 if data:
-                    self._last_bytes -= len(data) if is_over else 0
+                    self._bytes_after_exit -= len(data) if is_over else 0
                     return name, data
             if is_over:
                 return None
-            await self._readable()
+            await self._wait_readable()
 
     def _read_some(self, name: str, fd: int) -> bytes:
-        if self._last_bytes <= 0:
+        if self._bytes_after_exit <= 0:
             return b""
         try:
             data = os.read(fd, CHUNK_BYTES)
@@ -196,12 +196,13 @@ class Execution:
             data = b""
         del self._outputs[name]
         if data:
-            self._outputs[name] = fd  # last now, so that the other one is read first
+            # Move it to the end, so that the other stream is read first next time.
+            self._outputs[name] = fd
         else:
             os.close(fd)
         return data
 
-    async def _readable(self) -> None:
+    async def _wait_readable(self) -> None:
         """Wait until there may be output, or the command has ended."""
 
         async def until(wait: Callable[..., Awaitable[Any]], *given: Any) -> None:
@@ -234,7 +235,7 @@ class Execution:
 
     def close(self) -> None:
         """Close the streams."""
-        self._line.close()
+        self._socket.close()
         self._close_stdin()
         while self._outputs:
             _close(self._outputs.popitem()[1])

@@ -37,7 +37,12 @@ from pyswarm.agent.executor import (
     TemporaryFailure,
     Usage,
 )
-from pyswarm.dataplane.host_ports import in_namespace, on_host, reached_at, reached_inside
+from pyswarm.dataplane.host_ports import (
+    find_address,
+    find_address_in_namespace,
+    in_namespace,
+    on_host,
+)
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.executors.directories import Directories, sweep_host
 from pyswarm.executors.field_support import (
@@ -46,7 +51,7 @@ from pyswarm.executors.field_support import (
     WITHOUT_LINUX,
     Support,
     as_ordinary_user,
-    refuse,
+    reject_unsupported,
 )
 from pyswarm.executors.images import HOST_IMAGES, NOT_A_CONTAINER, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
@@ -56,11 +61,11 @@ from pyswarm.executors.process.launcher import Launcher
 from pyswarm.executors.process.limits import host_resources
 from pyswarm.executors.process.logfiles import LogReader
 from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer
-from pyswarm.executors.process.supervised import Launch, Supervised, exhaustion_is_temporary
-from pyswarm.executors.process.survivors import Running, find_survivors
+from pyswarm.executors.process.supervised import Launch, SupervisedTask, exhaustion_is_temporary
+from pyswarm.executors.process.survivors import RunningTask, find_survivors
 from pyswarm.executors.process.task import ProcessTask
-from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts
-from pyswarm.executors.volume_options import needs_mount, problem_of
+from pyswarm.executors.process.volume_mounts import MountLease, VolumeMounts
+from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
@@ -253,27 +258,27 @@ class ProcessExecutor(Recreatable):
             found = await self._files.run(find_survivors, self._directories.all_live())
             self._unstarted = set(found.unstarted)
             for task, messages in found.ended:
-                task.process = await Supervised.replay(task.launch, self._launcher, messages)
-                self._keep(task, AdoptedTask(task.context.id))
+                task.process = await SupervisedTask.replay(task.launch, self._launcher, messages)
+                self._register_adopted(task, AdoptedTask(task.context.id))
             await self._resume(found.running)
         return found.lost
 
-    async def _resume(self, running: Sequence[Running]) -> None:
+    async def _resume(self, running: Sequence[RunningTask]) -> None:
         """Connect to tasks that still run. Without live restore, end them."""
         for one in running:
-            one.task.process = Supervised.adopt(
+            one.task.process = SupervisedTask.adopt(
                 one.task.launch, self._launcher, one.supervisor_pid, one.pid, one.connection
             )
         if running and not self._live_restore:
             logger.warning("live restore is off, so %d surviving tasks are killed", len(running))
             async with trio.open_nursery() as nursery:
                 for one in running:
-                    nursery.start_soon(self._end, one.task)
+                    nursery.start_soon(self._kill_task, one.task)
             for one in running:
                 await self._files.run(self._directories.forget_live, one.task.context.id)
         elif running:
             for one in running:
-                self._keep(one.task, one.adopted)
+                self._register_adopted(one.task, one.adopted)
             secrets = Path(running[0].task.launch.kept[0])
             await self._files.run(self._directories.resume_secrets, secrets, self._adopted)
             trio.lowlevel.spawn_system_task(_hide_sockets, running)
@@ -284,7 +289,7 @@ class ProcessExecutor(Recreatable):
                     name,
                 )
 
-    def _keep(self, task: ProcessTask, adopted: AdoptedTask) -> None:
+    def _register_adopted(self, task: ProcessTask, adopted: AdoptedTask) -> None:
         task.begun.set()
         self._tasks[adopted.id], self._adopted[adopted.id] = task, adopted
 
@@ -302,7 +307,7 @@ class ProcessExecutor(Recreatable):
             if argv[: len(RUNNER)] == RUNNER:
                 argv = (self._python, *argv[1:])
                 task = with_import_path(task) if self._is_own_python else task
-            refuse(task.container, FIELD_SUPPORT, confined=self._confined)
+            reject_unsupported(task.container, FIELD_SUPPORT, confined=self._confined)
             check_directory(task.container.dir)
             try:
                 self._tasks[task.id] = await self._files.run(self._preparer.make, task, image, argv)
@@ -319,7 +324,7 @@ class ProcessExecutor(Recreatable):
         if task.process is None:
             await self._launch(task)
         assert task.process is not None
-        return Started(task_id, await task.process.begun(), task.ports)
+        return Started(task_id, await task.process.wait_started(), task.ports)
 
     async def wait(self, task_id: str, /) -> Exited:
         return await self._process(task_id).wait()
@@ -339,7 +344,7 @@ class ProcessExecutor(Recreatable):
         :class:`TaskFailed` for a task that does not run.
         """
         task, process = self._get(task_id), self._process(task_id)
-        await process.begun()
+        await process.wait_started()
         return await process.execute(
             command, await self._files.run(self._preparer.resolve, task, command)
         )
@@ -371,15 +376,15 @@ class ProcessExecutor(Recreatable):
             task.process.signal(task.stop_signal)
             with trio.move_on_after(task.context.stop_grace_seconds):
                 await task.process.wait()
-        await self._end(task)
+        await self._kill_task(task)
 
     async def terminate(self, task_id: str, /) -> None:
-        await self._end(self._get(task_id))
+        await self._kill_task(self._get(task_id))
 
     async def remove(self, task_id: str, /) -> None:
         task = self._tasks.get(task_id)
         if task is not None:
-            await self._end(task)
+            await self._kill_task(task)
         cgroups = task.launch.cgroups if task is not None else ()
         await self._removals.run(self._preparer.remove, task_id, cgroups)
         self._tasks.pop(task_id, None)
@@ -432,7 +437,7 @@ class ProcessExecutor(Recreatable):
     ) -> None:
         """Create a volume, unless it exists. Raises :class:`TaskRejected`."""
         made = VolumeOptions(labels=labels, driver_options=options or {})
-        is_mounted = needs_mount(made.driver_options) and not problem_of(made.driver_options)
+        is_mounted = needs_mount(made.driver_options) and not options_error(made.driver_options)
         if is_mounted and not self._confined:
             raise TaskRejected(f"create {name}: its driver options require a mount: {NEEDS_ROOT}")
         await self._files.run(self._directories.volumes.ensure, name, made)
@@ -469,7 +474,7 @@ class ProcessExecutor(Recreatable):
                     if self._live_restore and task.process is not None:
                         nursery.start_soon(task.process.detach)
                     else:
-                        nursery.start_soon(self._end, task)
+                        nursery.start_soon(self._kill_task, task)
             while not self._removals.is_idle:
                 await self._removals.run(lambda: None)
             await self._files.run(self._directories.close)
@@ -499,12 +504,12 @@ class ProcessExecutor(Recreatable):
     # -- inside
 
     def _reach(
-        self, task: ProcessTask, process: Supervised, wanted: tuple[int, str]
+        self, task: ProcessTask, process: SupervisedTask, wanted: tuple[int, str]
     ) -> tuple[str, int] | None:
         pids = below(process.supervisor_pid)
         if task.address:
-            return reached_inside(pids, task.context, wanted, task.address)
-        return reached_at(pids, task.context, wanted)
+            return find_address_in_namespace(pids, task.context, wanted, task.address)
+        return find_address(pids, task.context, wanted)
 
     def _get(self, task_id: str) -> ProcessTask:
         task = self._tasks.get(task_id)
@@ -512,7 +517,7 @@ class ProcessExecutor(Recreatable):
             raise TaskGone(f"No such container: {task_id}")
         return task
 
-    def _process(self, task_id: str) -> Supervised:
+    def _process(self, task_id: str) -> SupervisedTask:
         process = self._get(task_id).process
         if process is None:
             raise TaskFailed("the task was not started")
@@ -532,7 +537,7 @@ class ProcessExecutor(Recreatable):
         hold = await self._mounts.hold(task.uses)
         try:
             self._check_may_start(task)  # a file server may have been slow
-            task.process = await self._supervised(launch, hold, own)
+            task.process = await self._start_supervised(launch, hold, own)
         finally:
             hold.close()
             if task.process is None:
@@ -543,20 +548,22 @@ class ProcessExecutor(Recreatable):
         if self._closed or task.begun.is_set():
             raise TaskFailed("the task was stopped before it was started")
 
-    async def _supervised(self, launch: Launch, hold: Hold, own: tuple[int, ...]) -> Supervised:
+    async def _start_supervised(
+        self, launch: Launch, hold: MountLease, own: tuple[int, ...]
+    ) -> SupervisedTask:
         """Wait for a supervised task. Closing the executor waits for this."""
         self._launching += 1
         self._launched = trio.Event()
         try:
-            return await Supervised.launch(
-                launch, self._launcher, (*hold.descriptors, *own), at_end=hold.release
+            return await SupervisedTask.launch(
+                launch, self._launcher, (*hold.descriptors, *own), on_end=hold.release
             )
         finally:
             self._launching -= 1
             if not self._launching:
                 self._launched.set()
 
-    async def _end(self, task: ProcessTask) -> None:
+    async def _kill_task(self, task: ProcessTask) -> None:
         """Kill a task's processes. A task that has not started never will."""
         process = task.process
         task.begun.set()
@@ -574,7 +581,7 @@ class ProcessExecutor(Recreatable):
             await trio.lowlevel.checkpoint()
 
 
-async def _hide_sockets(running: Sequence[Running]) -> None:
+async def _hide_sockets(running: Sequence[RunningTask]) -> None:
     """Hide this node's sockets from adopted tasks, as soon as all of them are open."""
     await private_paths.wait_complete()
     for one in running:

@@ -72,7 +72,7 @@ def find_method(python: str, uid: int, is_privileged: bool) -> Method:
     if sys.platform == "linux":
         from pyswarm.executors.process import landlock
 
-        if suits and _works(python, method):
+        if suits and _is_usable(python, method):
             return method
         if (version := landlock.abi()) >= landlock.ABI_RESOLVE_UNIX:
             return Method.LANDLOCK
@@ -91,7 +91,7 @@ def find_method(python: str, uid: int, is_privileged: bool) -> Method:
     return Method.NONE
 
 
-def _works(python: str, method: Method) -> bool:
+def _is_usable(python: str, method: Method) -> bool:
     """Try a method in a new process: a security module may allow a namespace but no mount in it."""
     program = f"{source('pyswarm.executors.process.sandbox')}\nprobe({method.value!r})"
     done = subprocess.run(

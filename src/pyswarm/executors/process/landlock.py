@@ -39,7 +39,7 @@ def deny(hidden: "list[str]", kept: "list[str]") -> None:
     allow(ruleset, "/", REFER)  # the kernel still refuses a move or link that would gain access
     for path in (*siblings(hidden), *kept):
         allow(ruleset, path, access)
-    checked(libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    check_result(libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
     enforce(ruleset)
 
 
@@ -76,7 +76,7 @@ def allow(ruleset: int, path: str, access: int) -> None:
     except OSError:
         return  # it was removed meanwhile, or is out of this user's reach
     if not stat.S_ISLNK(os.fstat(fd).st_mode):  # the rule for a link's target applies
-        checked(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule(access, fd), 0))
+        check_result(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule(access, fd), 0))
     os.close(fd)
 
 
@@ -86,15 +86,15 @@ def rule(access: int, fd: int) -> bytes:
 
 def create(access: int, scopes: int) -> int:
     attributes = struct.pack("QQQ", access, 0, scopes)
-    return checked(libc.syscall(SYS_CREATE_RULESET, attributes, len(attributes), 0))
+    return check_result(libc.syscall(SYS_CREATE_RULESET, attributes, len(attributes), 0))
 
 
 def enforce(ruleset: int) -> None:
-    checked(libc.syscall(SYS_RESTRICT_SELF, ruleset, 0))
+    check_result(libc.syscall(SYS_RESTRICT_SELF, ruleset, 0))
     os.close(ruleset)
 
 
-def checked(result: int) -> int:
+def check_result(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, f"landlock: {os.strerror(number).lower()}")

@@ -64,7 +64,7 @@ class ZygoteClient:
         except BaseException:
             ours.close()
             raise
-        self._line = ours
+        self._socket = ours
         restore_limit(self._process.pid)
         with suppress(OSError):  # it ended at once: the first request will fail
             ours.sendall(encode_frame([source(module) for module in PROGRAMS]))
@@ -83,7 +83,7 @@ class ZygoteClient:
         ours, theirs = fork.socket_pair()
         try:
             with theirs:
-                word, number = self._ask("start", theirs.fileno(), *given).split()
+                word, number = self._request("start", theirs.fileno(), *given).split()
             if word != "pid":
                 raise OSError(int(number), os.strerror(int(number)))
             with suppress(OSError):  # it ended at once: the reader will see
@@ -97,26 +97,26 @@ class ZygoteClient:
     def kill(self, pid: int) -> None:
         """Kill a supervisor if it still exists."""
         with suppress(ZygoteGone):
-            self._ask(f"kill {pid}")
+            self._request(f"kill {pid}")
 
-    def bury(self, pid: int) -> None:
+    def reap(self, pid: int) -> None:
         """Reap a supervisor; its process id is free afterwards."""
         with suppress(ZygoteGone):
-            self._ask(f"bury {pid}")
+            self._request(f"bury {pid}")
 
     def close(self) -> None:
         """End the zygote, and with it the supervisors that do not outlive their node."""
-        self._line.close()
+        self._socket.close()
         self._process.kill()
         self._process.wait()
 
-    def _ask(self, request: str, *descriptors: int) -> str:
+    def _request(self, request: str, *descriptors: int) -> str:
         try:
             if descriptors:
-                socket.send_fds(self._line, [request.encode()], descriptors)
+                socket.send_fds(self._socket, [request.encode()], descriptors)
             else:
-                self._line.sendall(request.encode())
-            answer = self._line.recv(100)
+                self._socket.sendall(request.encode())
+            answer = self._socket.recv(100)
         except OSError as error:
             raise ZygoteGone(error.errno or 0, "the zygote is gone") from error
         if not answer:
@@ -142,11 +142,11 @@ class Launcher:
         """
         return await self.thread.run(self._start, frame, given)
 
-    def keep(self, zygote: ZygoteClient, pid: int, line: socket.socket) -> bool:
+    def keep(self, zygote: ZygoteClient, pid: int, connection: socket.socket) -> bool:
         """Take over an idle supervisor and its socket. Return False if there are enough."""
         if len(self._idle) >= IDLE_MAX:
             return False
-        self._idle.append((zygote, pid, line))
+        self._idle.append((zygote, pid, connection))
         return True
 
     async def aclose(self) -> None:
@@ -160,10 +160,10 @@ class Launcher:
 
     def _start(self, frame: bytes, given: Sequence[int]) -> tuple[ZygoteClient, int, socket.socket]:
         while self._idle and not given:  # only a new supervisor can receive descriptors
-            zygote, pid, line = idle = self._idle.pop()
-            if zygote.is_running and _resume(line, frame):
+            zygote, pid, connection = idle = self._idle.pop()
+            if zygote.is_running and _resume(connection, frame):
                 return idle
-            _discard(zygote, pid, line)
+            _discard(zygote, pid, connection)
         for _ in range(ATTEMPTS):
             if self._zygote is None:
                 self._zygote = ZygoteClient(self._python)
@@ -175,21 +175,21 @@ class Launcher:
         raise TaskFailed("starting container failed: its supervisor was killed")
 
 
-def _resume(line: socket.socket, frame: bytes) -> bool:
+def _resume(connection: socket.socket, frame: bytes) -> bool:
     """Send an idle supervisor its next task. Return False if it has ended or does not answer."""
     try:
-        line.settimeout(READY_S)
-        line.sendall(b"\nnext\n")
-        if line.recv(100) != b"ready\n":
+        connection.settimeout(READY_S)
+        connection.sendall(b"\nnext\n")
+        if connection.recv(100) != b"ready\n":
             return False
-        line.sendall(frame)
+        connection.sendall(frame)
     except OSError:
         return False
-    line.setblocking(False)
+    connection.setblocking(False)
     return True
 
 
-def _discard(zygote: ZygoteClient, pid: int, line: socket.socket) -> None:
-    line.close()
+def _discard(zygote: ZygoteClient, pid: int, connection: socket.socket) -> None:
+    connection.close()
     zygote.kill(pid)
-    zygote.bury(pid)
+    zygote.reap(pid)

@@ -25,8 +25,8 @@ from pyswarm.executors.process.isolation import (
 )
 from pyswarm.executors.process.limits import address_limits, limits_of
 from pyswarm.executors.process.logfiles import log_limits
-from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
-from pyswarm.executors.process.supervised import MARK, Launch
+from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, plan_sandbox
+from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.survivors import make_survivable
 from pyswarm.executors.process.task import ProcessTask
 from pyswarm.ioutil.capabilities import numbers
@@ -70,7 +70,7 @@ class Preparer:
             work = self._directories.make(task.id, user)
             named = self._directories.write_files(task.id, task.files.values(), user)
             is_closed = self._confined and not may_enter(work, user)
-            around = self._surround(task, user, work, is_closed)
+            around = self._plan_sandbox(task, user, work, is_closed)
             if self.limits.version:
                 cgroups = self.limits.make(task.id, limits_of(task))
             else:
@@ -113,9 +113,9 @@ class Preparer:
         made = ProcessTask(
             task, launch, number, around.volumes, around.uses, seen, chosen_ports(task)
         )
-        return self._survivable(made) if self._live_restore else made
+        return self._make_survivable(made) if self._live_restore else made
 
-    def _survivable(self, task: ProcessTask) -> ProcessTask:
+    def _make_survivable(self, task: ProcessTask) -> ProcessTask:
         """Let the task outlive its node, together with its secrets and its hosts file."""
         hosts = Path(task.context.env.get("PYSWARM_HOSTS", "")).parent
         kept = [self._directories.memory_root()]
@@ -164,7 +164,7 @@ class Preparer:
                 user = find_user(command.user, task.context.container.groups)
             except TaskRejected as problem:
                 raise CommandFailed(problem.message) from None
-            if user.uid not in (0, uid) and self._is_own(task, directory):
+            if user.uid not in (0, uid) and self._is_task_directory(task, directory):
                 directory = "/"  # the task's own directory belongs to the task's user
             uid, gid, groups = user.uid, user.gid, user.groups
             if "HOME" not in task.context.env:
@@ -178,11 +178,13 @@ class Preparer:
                 env[name] = value
         return CommandSpec(command.argv, env, directory, uid, gid, groups)
 
-    def _is_own(self, task: ProcessTask, directory: str) -> bool:
+    def _is_task_directory(self, task: ProcessTask, directory: str) -> bool:
         """Return whether the path is the task's own directory."""
         return directory in (WORK, str(self._directories.task(task.context.id) / "work"))
 
-    def _surround(self, task: TaskContext, user: User, work: Path, is_closed: bool) -> SandboxPlan:
+    def _plan_sandbox(
+        self, task: TaskContext, user: User, work: Path, is_closed: bool
+    ) -> SandboxPlan:
         directories = self._directories
         place = TaskDirectories(
             volumes=directories.volumes,
@@ -192,7 +194,7 @@ class Preparer:
             memory=lambda: directories.memory(task.id, user),
             files={file.path: directories.file(task.id, file) for file in task.files.values()},
         )
-        return surround(task, place, confined=self._confined)
+        return plan_sandbox(task, place, confined=self._confined)
 
     def remove(self, task_id: str, cgroups: tuple[str, ...]) -> None:
         """Remove all files of a task that has ended."""
@@ -205,4 +207,10 @@ class Preparer:
         env = {name: os.environ[name] for name in INHERITED if name in os.environ}
         env.setdefault("PATH", os.defpath)
         env |= {"HOME": user.home, "HOSTNAME": task.container.hostname or task.id[:12]}
-        return env | dict(image.env) | dict(places) | dict(task.env) | {MARK: os.urandom(8).hex()}
+        return (
+            env
+            | dict(image.env)
+            | dict(places)
+            | dict(task.env)
+            | {TASK_TOKEN_VARIABLE: os.urandom(8).hex()}
+        )

@@ -60,11 +60,11 @@ if TYPE_CHECKING:
 libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
 
-class Problem(Exception):
+class SandboxError(Exception):
     """The sandbox cannot provide what the task's spec requires."""
 
 
-def call(what: str, result: int) -> None:
+def check_call(what: str, result: int) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"{what}: {os.strerror(number).lower()}")
@@ -73,7 +73,7 @@ def call(what: str, result: int) -> None:
 def mount(source: str, target: str, kind: str, flags: int, data: str = "") -> None:
     texts = [os.fsencode(text) or None for text in (source, target, kind, data)]
     done = libc.mount(texts[0], texts[1], texts[2], ctypes.c_ulong(flags), texts[3])
-    call(f"mount {target}", done)
+    check_call(f"mount {target}", done)
 
 
 def set_read_only(target: str, *, recursive: bool, on: bool = True) -> None:
@@ -83,10 +83,10 @@ def set_read_only(target: str, *, recursive: bool, on: bool = True) -> None:
     done = libc.syscall(
         SYS_MOUNT_SETATTR, AT_FDCWD, os.fsencode(target), flags, attributes, len(attributes)
     )
-    call(f"mount {target}", done)
+    check_call(f"mount {target}", done)
 
 
-def inside(path: str, top: str) -> bool:
+def is_inside(path: str, top: str) -> bool:
     return path == top or path.startswith(top.rstrip("/") + "/")
 
 
@@ -113,13 +113,13 @@ class _Tree:
         """Put a directory in memory over one of the host's, with the same entries."""
         entries = os.listdir(directory)
         if len(entries) > ENTRIES_MAX:
-            raise Problem(f"{directory} has too many entries to create a mount point in it")
+            raise SandboxError(f"{directory} has too many entries to create a mount point in it")
         info = os.stat(directory)
         mode = stat.S_IMODE(info.st_mode)
         new = self.stage(f"mode={mode:o},uid={info.st_uid},gid={info.st_gid},size=64m")
         # The entry that contains the new directory comes first: it is bound while that is still
         # empty.
-        for name in sorted(entries, key=lambda name: not inside(new, f"{directory}/{name}")):
+        for name in sorted(entries, key=lambda name: not is_inside(new, f"{directory}/{name}")):
             source, target = os.path.join(directory, name), f"{new}/{name}"
             try:
                 mode = os.lstat(source).st_mode
@@ -145,9 +145,9 @@ class _Tree:
         os.chdir(new)
         number = SYS_PIVOT_ROOT.get(os.uname().machine)
         if number is None:
-            raise Problem("a mount right below / is not possible on this machine")
-        call("pivot_root", libc.syscall(number, b".", b"."))
-        call("umount", libc.umount2(b".", MNT_DETACH))
+            raise SandboxError("a mount right below / is not possible on this machine")
+        check_call("pivot_root", libc.syscall(number, b".", b"."))
+        check_call("umount", libc.umount2(b".", MNT_DETACH))
         os.chdir("/")
         self.count = 0  # the staging place is another mount now
 
@@ -156,12 +156,12 @@ class _Tree:
         path = os.path.realpath(target)
         if os.path.exists(path):
             if os.path.isdir(path) != is_directory:
-                raise Problem(f"{target}: not a {'directory' if is_directory else 'file'}")
+                raise SandboxError(f"{target}: not a {'directory' if is_directory else 'file'}")
             return path
         parent = os.path.dirname(path)
         while not os.path.isdir(parent):
             if os.path.lexists(parent):
-                raise Problem(f"{target}: {parent} is not a directory")
+                raise SandboxError(f"{target}: {parent} is not a directory")
             parent = os.path.dirname(parent)
         if not self.is_own(parent):
             self.cover(parent)
@@ -177,7 +177,8 @@ class _Tree:
         """
         device = os.stat(directory).st_dev
         return any(
-            inside(directory, top) and os.stat(top).st_dev == device for top in reversed(self.own)
+            is_inside(directory, top) and os.stat(top).st_dev == device
+            for top in reversed(self.own)
         )
 
 
@@ -188,16 +189,16 @@ def enter(text: str, given: "list[int]") -> None:
         enter_namespaces(plan, given)
     if plan.get("isolation") == "landlock":
         deny(plan["hide"], plan["keep"])
-    elif plan.get("isolation") and not plan["may_trace"] and not has_own_users(plan):
+    elif plan.get("isolation") and not plan["may_trace"] and not has_user_namespace(plan):
         hide_other_processes()
-    drop(plan)
+    drop_capabilities(plan)
 
 
 def is_landlock_only(plan: "dict[str, Any]") -> bool:
     return plan.get("isolation") == "landlock" and "follows_host" in plan
 
 
-def has_own_users(plan: "dict[str, Any]") -> bool:
+def has_user_namespace(plan: "dict[str, Any]") -> bool:
     """Return whether the task gets a new user namespace, which also hides other processes."""
     return plan.get("isolation") == "userns" and "user" not in plan
 
@@ -206,7 +207,7 @@ def enter_user_namespace() -> None:
     """Create a user namespace in which this process keeps its user and group. It has all
     capabilities there until it runs its program."""
     uid, gid = os.geteuid(), os.getegid()
-    call("unshare", libc.unshare(CLONE_NEWUSER))
+    check_call("unshare", libc.unshare(CLONE_NEWUSER))
     maps = {"setgroups": "deny", "uid_map": f"{uid} {uid} 1", "gid_map": f"{gid} {gid} 1"}
     for name, value in maps.items():
         set_sysctl(f"/proc/self/{name}", value)
@@ -214,28 +215,28 @@ def enter_user_namespace() -> None:
 
 def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
     if "user" in plan:
-        call("setns", libc.setns(given[plan["user"]], CLONE_NEWUSER))
-    elif has_own_users(plan):
+        check_call("setns", libc.setns(given[plan["user"]], CLONE_NEWUSER))
+    elif has_user_namespace(plan):
         enter_user_namespace()
     if plan["network"] >= 0:
-        call("setns", libc.setns(given[plan["network"]], CLONE_NEWNET))
+        check_call("setns", libc.setns(given[plan["network"]], CLONE_NEWNET))
     flags = CLONE_NEWNS
     flags |= CLONE_NEWUTS if plan["hostname"] else 0
     flags |= CLONE_NEWIPC if plan["ipc"] else 0
-    call("unshare", libc.unshare(flags))
-    following = follow(plan["mounts"], ("shared", "rshared"))
+    check_call("unshare", libc.unshare(flags))
+    following = clone_following_mounts(plan["mounts"], ("shared", "rshared"))
     mount("", "/", "", MS_REC | MS_SLAVE)
-    following.update(follow(plan["mounts"], ("slave", "rslave")))
+    following.update(clone_following_mounts(plan["mounts"], ("slave", "rslave")))
     if "follows_host" not in plan:
         mount("", "/", "", MS_REC | MS_PRIVATE)
     if plan["hostname"]:
         name = os.fsencode(plan["hostname"])
-        call("sethostname", libc.sethostname(name, len(name)))
+        check_call("sethostname", libc.sethostname(name, len(name)))
     for name, value in plan["sysctls"].items():
         set_sysctl("/proc/sys/" + name.replace(".", "/"), value)
     tree = _Tree(plan["staging"])
     sources = [
-        following[number] if number in following else opened(one, given)
+        following[number] if number in following else open_source(one, given)
         for number, one in enumerate(plan["mounts"])
     ]
     if plan["read_only"]:
@@ -248,7 +249,7 @@ def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
     covers = hide(plan) if plan.get("isolation") in ("mounts", "userns") else {}
     tree.own += covers
     for one, source in zip(plan["mounts"], sources, strict=True):
-        put(tree, one, source)
+        apply_mount(tree, one, source)
     for path, device in covers.items():
         if os.path.isdir(path) and os.stat(path).st_dev == device:  # no other mount is on top
             mount("", path, "", MS_REMOUNT | MS_RDONLY | MS_NOSUID | MS_NODEV)
@@ -263,13 +264,13 @@ def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
 def hide(plan: "dict[str, Any]") -> "dict[str, int]":
     """Cover the hidden paths, and mount the kept ones again. Return the devices of the directories
     that now cover others, by path. They are still writable."""
-    kept = {path: keep(path) for path in plan["keep"] if os.path.lexists(path)}
+    kept = {path: save_mount(path) for path in plan["keep"] if os.path.lexists(path)}
     covers: dict[str, int] = {}
     files = []
     for path in sorted({*plan["hide"], *kept}):  # a directory comes before its entries
         try:
             if path in kept:
-                restore(path, kept[path])
+                restore_mount(path, kept[path])
             elif os.path.isdir(path):
                 info = os.stat(path)
                 owner = f",uid={info.st_uid},gid={info.st_gid}" if os.geteuid() == 0 else ""
@@ -289,13 +290,13 @@ def hide(plan: "dict[str, Any]") -> "dict[str, int]":
     return covers
 
 
-def keep(path: str) -> "int | str":
+def save_mount(path: str) -> "int | str":
     """Return a copy of the mount at a path, or the target of a symbolic link."""
     return os.readlink(path) if os.path.islink(path) else clone(path)
 
 
-def restore(path: str, kept: "int | str") -> None:
-    """Put what :func:`keep` has returned at its path again."""
+def restore_mount(path: str, kept: "int | str") -> None:
+    """Put what :func:`save_mount` has returned at its path again."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if isinstance(kept, str):
         os.symlink(kept, path)
@@ -312,7 +313,7 @@ def attach(source: int, path: str) -> None:
     """Mount what :func:`clone` has returned."""
     target = os.fsencode(path)
     done = libc.syscall(SYS_MOVE_MOUNT, source, b"", AT_FDCWD, target, MOVE_FROM_DESCRIPTOR)
-    call(f"mount {path}", done)
+    check_call(f"mount {path}", done)
 
 
 def probe(method: str) -> None:
@@ -321,7 +322,7 @@ def probe(method: str) -> None:
     try:
         if method == "userns":
             enter_user_namespace()
-        call("unshare", libc.unshare(CLONE_NEWNS))
+        check_call("unshare", libc.unshare(CLONE_NEWNS))
         mount("", "/", "", MS_REC | MS_SLAVE)
         hide(plan)
     except OSError:
@@ -330,10 +331,10 @@ def probe(method: str) -> None:
         print("yes")
 
 
-def drop(plan: "dict[str, Any]") -> None:
+def drop_capabilities(plan: "dict[str, Any]") -> None:
     """Drop the capabilities of the plan."""
     for number in plan["drop"]:
-        call("capabilities", libc.prctl(PR_CAPBSET_DROP, number, 0, 0, 0))
+        check_call("capabilities", libc.prctl(PR_CAPBSET_DROP, number, 0, 0, 0))
 
 
 def set_sysctl(path: str, value: str) -> None:
@@ -345,7 +346,7 @@ def set_sysctl(path: str, value: str) -> None:
         raise OSError(error.errno, f"write {path}: {why}") from None
 
 
-def opened(one: "dict[str, object]", given: "list[int]") -> int:
+def open_source(one: "dict[str, object]", given: "list[int]") -> int:
     """Open the sources of all mounts before any of them is covered or made read-only."""
     if one["kind"] == "tmpfs":
         return -1
@@ -355,32 +356,36 @@ def opened(one: "dict[str, object]", given: "list[int]") -> int:
     return clone(str(one["source"]), str(one["subpath"]), flat=bool(one["flat"]))
 
 
-def follow(mounts: "list[dict[str, Any]]", ways: "tuple[str, str]") -> "dict[int, int]":
+def clone_following_mounts(
+    mounts: "list[dict[str, Any]]", propagations: "tuple[str, str]"
+) -> "dict[int, int]":
     """Return the mounts that paths belong to, by their numbers."""
     return {
-        number: followed(str(one["source"]), flat=one["flat"], is_shared="shared" in ways)
+        number: clone_following(
+            str(one["source"]), flat=one["flat"], is_shared="shared" in propagations
+        )
         for number, one in enumerate(mounts)
-        if one["follows"] in ways
+        if one["follows"] in propagations
     }
 
 
-def followed(source: str, *, flat: bool, is_shared: bool) -> int:
+def clone_following(source: str, *, flat: bool, is_shared: bool) -> int:
     """Return a copy of the mount at a path that receives later mounts there.
 
     If it is shared, mounts in the copy appear at the path too.
     """
     path, point, hears = os.path.realpath(source), "", False
-    for place, tags in mounted():
-        if inside(path, place) and len(place) >= len(point):
+    for place, tags in mount_points():
+        if is_inside(path, place) and len(place) >= len(point):
             tag = "shared:" if is_shared else "master:"
             point, hears = place, any(one.startswith(tag) for one in tags)
     if not hears:
         what = "it is not a shared mount" if is_shared else "it is not a shared or slave mount"
-        raise Problem(f"path {source} is mounted on {point} but {what}")
+        raise SandboxError(f"path {source} is mounted on {point} but {what}")
     return clone(source, flat=flat)
 
 
-def mounted() -> "list[tuple[str, list[str]]]":
+def mount_points() -> "list[tuple[str, list[str]]]":
     """Return the mount points, oldest first, with their propagation."""
     found = []
     with open("/proc/self/mountinfo", "rb") as file:
@@ -407,27 +412,27 @@ def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
         raise OSError(error.errno, f"mount {source}: {why}") from None
     try:
         if subpath:
-            places.append(beneath(places[0], subpath))
+            places.append(open_beneath(places[0], subpath))
         flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | os.O_CLOEXEC | (0 if flat else AT_RECURSIVE)
         found: int = libc.syscall(SYS_OPEN_TREE, places[-1], b"", flags)
     finally:
         for place in places:
             os.close(place)
-    call(f"mount {source}", min(found, 0))
+    check_call(f"mount {source}", min(found, 0))
     return found
 
 
-def beneath(top: int, path: str) -> int:
+def open_beneath(top: int, path: str) -> int:
     """Open a path below a directory; symbolic links cannot lead out of it."""
     resolve = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS
     how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, resolve)
     name = os.fsencode(path.lstrip("/") or ".")
     found: int = libc.syscall(SYS_OPENAT2, top, name, how, len(how))
-    call(f"mount {path}", min(found, 0))
+    check_call(f"mount {path}", min(found, 0))
     return found
 
 
-def put(tree: _Tree, one: "dict[str, object]", source: int) -> None:
+def apply_mount(tree: _Tree, one: "dict[str, object]", source: int) -> None:
     """Create one mount of the plan."""
     target = str(one["target"])
     if one["kind"] == "tmpfs":
@@ -442,7 +447,7 @@ def put(tree: _Tree, one: "dict[str, object]", source: int) -> None:
         path = tree.place(target, is_directory)
         attach(source, path)
         if one["follows"] in ("slave", "shared"):
-            for point in {place for place, _ in mounted() if inside(place, path)} - {path}:
+            for point in {place for place, _ in mount_points() if is_inside(place, path)} - {path}:
                 mount("", point, "", MS_PRIVATE)
         if is_directory and not one["read_only"]:
             tree.own.append(path)
@@ -463,11 +468,11 @@ def join(pid: int, text: str) -> None:
         if os.path.samefile(f"/proc/{pid}/ns/{name}", f"/proc/self/ns/{name}"):
             continue  # that of the host
         descriptor = os.open(f"/proc/{pid}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
-        call("setns", libc.setns(descriptor, kind))
+        check_call("setns", libc.setns(descriptor, kind))
         os.close(descriptor)
     if plan.get("isolation") == "landlock":
         deny(plan["hide"], plan["keep"])
-    drop(plan)
+    drop_capabilities(plan)
 
 
 def hide_sockets(pid: int, text: str) -> None:

@@ -22,7 +22,7 @@ from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
-from pyswarm.executors.volumes import Volumes, anonymous
+from pyswarm.executors.volumes import Volumes, anonymous_name
 from pyswarm.ioutil.capabilities import capabilities_to_drop, numbers
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.parse import tmpfs_options
@@ -37,14 +37,15 @@ IPC_SYSCTLS = ("kernel.msg", "kernel.sem", "kernel.shm", "fs.mqueue.")
 NET_SYSCTLS = ("net.",)
 """Sysctls that are namespaced. Any other would change the host."""
 
-PRIVATE = ("", "rprivate", "private")
-FOLLOWING = ("slave", "rslave", "shared", "rshared")
+PRIVATE_PROPAGATIONS = ("", "rprivate", "private")
+FOLLOWING_PROPAGATIONS = ("slave", "rslave", "shared", "rshared")
 
 MOUNTED_MAX = 200
 """The most volumes of one task with a file system to mount: each takes a thread and a
 descriptor."""
 
-Planned: TypeAlias = dict[str, str | bool | int]  # one mount of a plan, as the sandbox reads it
+PlannedMount: TypeAlias = dict[str, str | bool | int]
+"""One mount of a plan, as the sandbox reads it."""
 
 
 @attrs.frozen
@@ -76,37 +77,43 @@ class SandboxPlan:
     """The volumes to mount when the task starts; the plan refers to them by number."""
 
 
-def surround(task: TaskContext, place: TaskDirectories, *, confined: bool) -> SandboxPlan:
+def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: bool) -> SandboxPlan:
     """Create what must exist on the host, and return the plan. Blocks on the disk.
 
     Raises :class:`TaskRejected`, naming the field, for what this node cannot provide.
     """
     container = task.container
-    mounts = [_mount(task, place, number, one) for number, one in enumerate(container.mounts)]
+    mounts = [_mount(task, directories, number, one) for number, one in enumerate(container.mounts)]
     names = tuple(str(one["volume"]) for one in mounts if one["volume"])
-    uses = _uses(mounts, place.volumes)
+    uses = _volume_mounts(mounts, directories.volumes)
     if uses and not confined:
         raise TaskRejected(f"volume {uses[0].name} is to be mounted by its driver: {NEEDS_ROOT}")
     if not confined:
         numbers(container.capability_drop)  # checks the names: an ordinary user has none to drop
-        joined = _joined(_etc(task, place), place) if task.attach is not None else ""
-        return SandboxPlan(joined, _mapped(mounts, place), names)
+        joined = (
+            _plan_unprivileged(_plan_etc_files(task, directories), directories)
+            if task.attach is not None
+            else ""
+        )
+        return SandboxPlan(joined, _host_paths(mounts, directories), names)
     drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
     own = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
-    sysctls = {name: value for name, value in container.sysctls.items() if _is_own(name, own)}
-    mounts += _etc(task, place)
-    files = sorted((target, str(path)) for target, path in place.files.items())
+    sysctls = {
+        name: value for name, value in container.sysctls.items() if _check_namespaced(name, own)
+    }
+    mounts += _plan_etc_files(task, directories)
+    files = sorted((target, str(path)) for target, path in directories.files.items())
     mounts += [_bind(source, target, read_only=True) for target, source in files]
-    mounts += _hidden_work(mounts, place.work)
-    mounts += [_bind(str(place.work), WORK)] if place.is_closed else []
+    mounts += _remount_work(mounts, directories.work)
+    mounts += [_bind(str(directories.work), WORK)] if directories.is_closed else []
     env = {f"PYSWARM_MOUNT_{number}": one.target for number, one in enumerate(container.mounts, 1)}
     asked: tuple[object, ...] = (
         *(mounts, container.hostname, container.read_only, sysctls, drop, has_network),
     )
     if not any(asked):
         return SandboxPlan()
-    staging = place.directory / "stage"
+    staging = directories.directory / "stage"
     make_directory(staging)
     plan = {
         "hostname": container.hostname,
@@ -114,7 +121,7 @@ def surround(task: TaskContext, place: TaskDirectories, *, confined: bool) -> Sa
         "sysctls": sysctls,
         "network": len(uses) if has_network else -1,
         "read_only": container.read_only,
-        "writable": [str(place.work)] if container.read_only else [],
+        "writable": [str(directories.work)] if container.read_only else [],
         "staging": str(staging),
         "mounts": sorted(mounts, key=lambda one: str(one["target"]).rstrip("/").count("/")),
         "drop": drop,
@@ -122,7 +129,7 @@ def surround(task: TaskContext, place: TaskDirectories, *, confined: bool) -> Sa
     return SandboxPlan(json.dumps(plan), env, names, uses)
 
 
-def _joined(files: list[Planned], place: TaskDirectories) -> str:
+def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) -> str:
     """Return the plan for a task of an ordinary user: its network, and the files that describe
     it."""
     plan = {
@@ -134,13 +141,13 @@ def _joined(files: list[Planned], place: TaskDirectories) -> str:
         "drop": (),
         "read_only": False,
         "writable": (),
-        "staging": str(place.directory),
+        "staging": str(directories.directory),
         "mounts": [one for one in files if os.path.exists(str(one["target"]))],
     }
     return json.dumps(plan)
 
 
-def _uses(mounts: list[Planned], volumes: Volumes) -> tuple[VolumeMount, ...]:
+def _volume_mounts(mounts: list[PlannedMount], volumes: Volumes) -> tuple[VolumeMount, ...]:
     """Return the volumes that need a mounted file system. Others are checked now."""
     uses: list[VolumeMount] = []
     for one in mounts:
@@ -157,7 +164,7 @@ def _uses(mounts: list[Planned], volumes: Volumes) -> tuple[VolumeMount, ...]:
     return tuple(uses)
 
 
-def _bind(source: str, target: str, *, read_only: bool = False) -> Planned:
+def _bind(source: str, target: str, *, read_only: bool = False) -> PlannedMount:
     return {
         "kind": "bind",
         "source": os.fsencode(source).decode("utf-8", "surrogateescape"),  # the sandbox uses UTF-8
@@ -173,27 +180,29 @@ def _bind(source: str, target: str, *, read_only: bool = False) -> Planned:
     }
 
 
-def _hidden_work(mounts: list[Planned], work: Path) -> list[Planned]:
+def _remount_work(mounts: list[PlannedMount], work: Path) -> list[PlannedMount]:
     """Mount the task's own directory again if another mount covers it."""
     targets = (Path(os.path.realpath(native_path(str(one["target"])))) for one in mounts)
     return [_bind(str(work), str(work))] if any(map(work.is_relative_to, targets)) else []
 
 
-def _mount(task: TaskContext, place: TaskDirectories, number: int, mount: Mount) -> Planned:
+def _mount(
+    task: TaskContext, directories: TaskDirectories, number: int, mount: Mount
+) -> PlannedMount:
     """Plan one mount of a service, and create its volume."""
-    if what := _misplaced(mount) or _unfit(mount):
+    if what := _placement_error(mount) or _validation_error(mount):
         raise TaskRejected(what)
     target = os.path.normpath(mount.target)
     mount = attrs.evolve(mount, source=native_path(mount.source))
     made = _bind(mount.source, "/" + target.lstrip("/"), read_only=mount.read_only)
     match mount.type:
         case MountType.VOLUME:
-            name = mount.source or anonymous(task.id, number)
-            volume = place.volumes.ensure(name, mount.volume)
+            name = mount.source or anonymous_name(task.id, number)
+            volume = directories.volumes.ensure(name, mount.volume)
             subpath = mount.volume.subpath if mount.volume is not None else ""
             made |= {"source": volume.path, "subpath": subpath, "volume": name}
         case MountType.BIND:
-            made |= _bound(mount)
+            made |= _bind_options(mount)
         case MountType.TMPFS:
             made |= {"kind": "tmpfs", "options": _tmpfs(mount)}
         case _:
@@ -201,7 +210,7 @@ def _mount(task: TaskContext, place: TaskDirectories, number: int, mount: Mount)
     return made
 
 
-def _misplaced(mount: Mount) -> str:
+def _placement_error(mount: Mount) -> str:
     """Return swarm mode's error message for an invalid mount source or target."""
     source = mount.source
     match mount.type:
@@ -220,7 +229,7 @@ def _misplaced(mount: Mount) -> str:
     return ""
 
 
-def _unfit(mount: Mount) -> str:
+def _validation_error(mount: Mount) -> str:
     """Return Docker's error message for a mount that an engine would reject."""
     options = (
         (MountType.BIND, "BindOptions", mount.bind),
@@ -229,22 +238,22 @@ def _unfit(mount: Mount) -> str:
     )
     for kind, field, value in options:
         if mount.type is not kind and value is not None:
-            return f"{_problem(mount)}: field {field} must not be specified"
+            return f"{_error_prefix(mount)}: field {field} must not be specified"
     if mount.type in UNKNOWN_MOUNTS:
-        return f"{_problem(mount)}: mount type unknown"
+        return f"{_error_prefix(mount)}: mount type unknown"
     if not os.path.normpath(mount.target).lstrip("/"):
-        return f"{_problem(mount)}: invalid specification: destination can't be '/'"
+        return f"{_error_prefix(mount)}: invalid specification: destination can't be '/'"
     return ""
 
 
-def _problem(mount: Mount) -> str:
+def _error_prefix(mount: Mount) -> str:
     return f'invalid mount config for type "{mount.type}"'
 
 
-def _bound(mount: Mount) -> Planned:
-    options, problem = mount.bind, _problem(mount)
+def _bind_options(mount: Mount) -> PlannedMount:
+    options, problem = mount.bind, _error_prefix(mount)
     follows = options.propagation if options is not None else ""
-    if follows not in (*PRIVATE, *FOLLOWING):
+    if follows not in (*PRIVATE_PROPAGATIONS, *FOLLOWING_PROPAGATIONS):
         raise TaskRejected(f"{problem}: invalid propagation mode: {follows}")
     if not os.path.exists(mount.source):
         if options is None or not options.create_mountpoint:
@@ -255,7 +264,7 @@ def _bound(mount: Mount) -> Planned:
     recursive = "must" if options.read_only_force_recursive else "try"
     if options.read_only_non_recursive:
         recursive = ""
-    follows = follows if follows in FOLLOWING else ""
+    follows = follows if follows in FOLLOWING_PROPAGATIONS else ""
     return {"flat": options.non_recursive, "recursive": recursive, "follows": follows}
 
 
@@ -267,12 +276,12 @@ def _tmpfs(mount: Mount) -> str:
     words = ["=".join(option) for option in tmpfs_options(options.options)]
     for option in words:
         if option not in ("exec", "noexec"):
-            raise TaskRejected(f"{_problem(mount)}: invalid option: {option}")
+            raise TaskRejected(f"{_error_prefix(mount)}: invalid option: {option}")
     parts = [f"mode={options.mode or 0o1777:o}", "exec" if "exec" in words else "noexec"]
     return ",".join(parts + ([f"size={options.size_bytes}"] if options.size_bytes else []))
 
 
-def _is_own(name: str, own: tuple[str, ...]) -> bool:
+def _check_namespaced(name: str, own: tuple[str, ...]) -> bool:
     if not name.startswith(own):
         raise TaskRejected(
             f"sysctl {name} is not in a namespace of its own, so it would change the whole host"
@@ -283,7 +292,7 @@ def _is_own(name: str, own: tuple[str, ...]) -> bool:
 # -- names
 
 
-def _etc(task: TaskContext, place: TaskDirectories) -> list[Planned]:
+def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[PlannedMount]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
     network: it finds others by these files (:mod:`pyswarm.dataplane.hosts_files`)."""
     container, found = task.container, []
@@ -295,12 +304,12 @@ def _etc(task: TaskContext, place: TaskDirectories) -> list[Planned]:
     if followed and not (own and lacks_hostname):
         found.append(_bind(followed, "/etc/hosts", read_only=True))  # other tasks share it
     elif container.hosts or container.hostname:
-        path = place.directory / "hosts"
+        path = directories.directory / "hosts"
         path.write_text(hosts_file(task), encoding="utf-8")
         path.chmod(0o644)
         found.append(_bind(str(path), "/etc/hosts"))
     if own or (dns is not None and (dns.nameservers or dns.search or dns.options)):
-        path = place.directory / "resolv.conf"
+        path = directories.directory / "resolv.conf"
         path.write_text(resolver_file(container, own), encoding="utf-8")
         path.chmod(0o644)
         found.append(_bind(str(path), "/etc/resolv.conf"))
@@ -331,13 +340,13 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
 # -- without namespaces
 
 
-def _mapped(mounts: list[Planned], place: TaskDirectories) -> dict[str, str]:
+def _host_paths(mounts: list[PlannedMount], directories: TaskDirectories) -> dict[str, str]:
     """Return the paths of the mounts on the host; a tmpfs is a directory in memory."""
     env: dict[str, str] = {}
     for number, one in enumerate(mounts, 1):
         path = Path(str(one["source"])) / str(one["subpath"]).lstrip("/")
         if one["kind"] == "tmpfs":
-            path = place.memory() / f"tmpfs-{number}"
+            path = directories.memory() / f"tmpfs-{number}"
             make_directory(path)
         env[f"PYSWARM_MOUNT_{number}"] = str(path)
     return env

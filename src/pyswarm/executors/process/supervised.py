@@ -39,7 +39,7 @@ DID_NOT_START = 128  # Docker's code when a step before the program's start fail
 UNSTARTED = re.compile(r"(\w+) (\d+) (.*)")
 """The supervisor's message about a step that failed before a program started."""
 
-MARK = "PYSWARM_MARK"
+TASK_TOKEN_VARIABLE = "PYSWARM_MARK"
 """A variable with a random value for each task, by which its processes are found if their
 supervisor was killed. The task's id would not do: a spec may set it, and a program may repeat
 it."""
@@ -141,7 +141,7 @@ class _Probe:
         self.output = ""
 
 
-class Supervised:
+class SupervisedTask:
     """One task under its supervisor. :attr:`exited` is set once none of its processes is left."""
 
     def __init__(
@@ -151,16 +151,16 @@ class Supervised:
         zygote: ZygoteClient | None,
         pid: int,
         line: socket.socket,
-        at_end: Callable[[], object] = lambda: None,
+        on_end: Callable[[], object] = lambda: None,
     ) -> None:
         """Begin to read from the supervisor ``pid``. An adopted one has no ``zygote``."""
         self._outlives_node = zygote is None or bool(launch.live_dir)
         self._is_detached = self._is_idle = False
-        self._at_end = at_end
+        self._on_end = on_end
         self._zygote = zygote
-        self._line = line
+        self._socket = line
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(line))
-        self._begun = trio.Event()
+        self._started = trio.Event()
         self._ended = trio.Event()
         self._log_grew = trio.Event()
         self.supervisor_pid: int = pid
@@ -174,7 +174,7 @@ class Supervised:
         self._executed = 0
         self._program = launch.argv[0]
         self._check = "".join(launch.check[:1])
-        self._mark = f"{MARK}={launch.env.get(MARK)}"
+        self._token = f"{TASK_TOKEN_VARIABLE}={launch.env.get(TASK_TOKEN_VARIABLE)}"
         trio.lowlevel.spawn_system_task(self._read, launcher, launch.directory)
 
     @classmethod
@@ -183,28 +183,28 @@ class Supervised:
         launch: Launch,
         launcher: Launcher,
         given: Sequence[int] = (),
-        at_end: Callable[[], object] = lambda: None,
-    ) -> Supervised:
-        """Start a supervisor. :meth:`begun` reports the outcome.
+        on_end: Callable[[], object] = lambda: None,
+    ) -> SupervisedTask:
+        """Start a supervisor. :meth:`wait_started` reports the outcome.
 
-        ``given`` are the descriptors of the plan's mounts. ``at_end`` is called when no process of
+        ``given`` are the descriptors of the plan's mounts. ``on_end`` is called when no process of
         the task is left.
         """
         with exhaustion_is_temporary():
             zygote, pid, line = await launcher.start(launch.frame(), given)
-        return cls(launch, launcher, zygote, pid, line, at_end)
+        return cls(launch, launcher, zygote, pid, line, on_end)
 
     @classmethod
     def adopt(
         cls, launch: Launch, launcher: Launcher, supervisor_pid: int, pid: int, line: socket.socket
-    ) -> Supervised:
+    ) -> SupervisedTask:
         """Continue with the supervisor of a task that an earlier node started."""
         one = cls(launch, launcher, None, supervisor_pid, line)
         one._on_message(["pid", str(pid)], launch.directory)
         return one
 
     @classmethod
-    async def replay(cls, launch: Launch, launcher: Launcher, messages: bytes) -> Supervised:
+    async def replay(cls, launch: Launch, launcher: Launcher, messages: bytes) -> SupervisedTask:
         """Return a task that ended while no node was there, from its supervisor's messages."""
         ours, theirs = fork.socket_pair()
         with theirs:
@@ -217,9 +217,9 @@ class Supervised:
     def is_live(self) -> bool:
         return not self._ended.is_set()
 
-    async def begun(self) -> int:
+    async def wait_started(self) -> int:
         """Return the main process's pid. Raises :class:`TaskFailed` if it could not start."""
-        await self._begun.wait()
+        await self._started.wait()
         if self._error is not None:
             raise self._error
         return self.pid
@@ -260,13 +260,13 @@ class Supervised:
             if not self.is_live:
                 raise TaskFailed("the task has ended")
             try:
-                socket.send_fds(self._line, [f"execute {number}\n".encode()], execution.theirs)
+                socket.send_fds(self._socket, [f"execute {number}\n".encode()], execution.theirs)
             except OSError as problem:
                 raise TemporaryFailure(f"exec: {problem.strerror}") from None
             self._executions[number] = execution
             execution.close_theirs()
             if report := await execution.begin(frame):
-                raise _failed(report, start)
+                raise _command_error(report, start)
         except BaseException:
             execution.close_theirs()
             execution.close()
@@ -288,11 +288,11 @@ class Supervised:
         if self._outlives_node:
             self._send_command("kill\n")
         with suppress(OSError):
-            self._line.shutdown(socket.SHUT_WR)
+            self._socket.shutdown(socket.SHUT_WR)
 
     async def kill_supervisor(self, launcher: Launcher) -> None:
         """Kill a supervisor that does not answer, as a last resort."""
-        if self._outlives_node and self._line.fileno() >= 0:  # its zygote may be gone
+        if self._outlives_node and self._socket.fileno() >= 0:  # its zygote may be gone
             with suppress(ProcessLookupError):
                 os.kill(self.supervisor_pid, signal.SIGKILL)
         elif self._zygote is not None:
@@ -300,7 +300,7 @@ class Supervised:
 
     async def detach(self) -> None:
         """Disconnect from a supervisor that outlives its node, and leave the task running."""
-        self._is_detached = self._line.fileno() >= 0
+        self._is_detached = self._socket.fileno() >= 0
         self._stream.socket.close()
         await self._ended.wait()
 
@@ -323,7 +323,7 @@ class Supervised:
             return
         # The supervisor may be ending, or may not read its full socket.
         with suppress(OSError):
-            self._line.send(line.encode())
+            self._socket.send(line.encode())
 
     async def _read(self, launcher: Launcher, directory: str) -> None:
         """Read the supervisor's messages to the end; then ensure that no process is left."""
@@ -340,29 +340,29 @@ class Supervised:
             raise
         finally:
             pid, zygote = self.supervisor_pid, self._zygote
-            if self._is_idle and zygote is not None and launcher.keep(zygote, pid, self._line):
+            if self._is_idle and zygote is not None and launcher.keep(zygote, pid, self._socket):
                 self.supervisor_pid, self._zygote = NO_PROCESS, None
             else:
-                self._line.close()
+                self._socket.close()
             if not self._is_detached and self.supervisor_pid != NO_PROCESS:
                 with trio.CancelScope(shield=True):
-                    await launcher.thread.run(self._bury)
+                    await launcher.thread.run(self._reap_supervisor)
             self._finish()
 
     def _on_message(self, words: list[str], directory: str) -> None:
         match words:
             case ["pid", pid]:
                 self.pid = int(pid)
-                self._begun.set()
+                self._started.set()
             case ["error", step, number, *rest]:
                 why = " ".join(rest)
                 self._error = start_error(step, int(number), self._program, directory, why)
-                self._begun.set()
+                self._started.set()
             case ["probed", number, code, *output]:
                 if (probe := self._probes.get(int(number))) is not None:
                     probe.code = int(code)
                     text = bytes.fromhex("".join(output)).decode(errors="replace")
-                    probe.output = probe_words(probe.code, text, self._check, directory)
+                    probe.output = probe_output_text(probe.code, text, self._check, directory)
                     probe.answered.set()
             case ["executing", number, pid]:
                 self._executions[int(number)].forked(int(pid))
@@ -375,24 +375,24 @@ class Supervised:
             case _:
                 self._log_grew.set()
 
-    def _bury(self) -> None:
+    def _reap_supervisor(self) -> None:
         """Reap the supervisor. Kill the rest of its task if it was killed, or could not adopt
         the task's orphans, which only Linux allows."""
         was_killed = self.exited is None and self._error is None
         if was_killed and self._zygote is not None:
             self._zygote.kill(self.supervisor_pid)
         if was_killed or sys.platform != "linux":
-            kill_rest(self.supervisor_pid, self._mark)
+            kill_rest(self.supervisor_pid, self._token)
         if self._zygote is not None:
-            self._zygote.bury(self.supervisor_pid)
+            self._zygote.reap(self.supervisor_pid)
 
     def _finish(self) -> None:
         if self.exited is None and not self._is_detached:
             self.exited = KILLED
         if self.pid == 0 and self._error is None:
             self._error = TaskFailed("starting container failed: its supervisor was killed")
-        self._at_end()
-        self._begun.set()
+        self._on_end()
+        self._started.set()
         self._ended.set()
         self._log_grew.set()
         for probe in self._probes.values():
@@ -408,18 +408,18 @@ def start_error(
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
-    why = reason(step, number, program, directory, detail)
+    why = describe_step_error(step, number, program, directory, detail)
     return TaskFailed(f"starting container failed: {why}", exit_code=code)
 
 
-def probe_words(code: int, output: str, program: str, directory: str) -> str:
+def probe_output_text(code: int, output: str, program: str, directory: str) -> str:
     """Return what a health check printed, or why it could not start."""
     if code == NOT_FOUND and (found := UNSTARTED.fullmatch(output)):
-        return reason(found[1], int(found[2]), program, directory, found[3])
+        return describe_step_error(found[1], int(found[2]), program, directory, found[3])
     return output
 
 
-def _failed(report: str, start: CommandSpec) -> CommandFailed:
+def _command_error(report: str, start: CommandSpec) -> CommandFailed:
     """Return the error of a command that could not start, as :func:`start_error` does for a
     task."""
     step, text, *rest = report.split()
@@ -429,11 +429,11 @@ def _failed(report: str, start: CommandSpec) -> CommandFailed:
         return command_error(
             f'chdir to cwd ("{start.directory}") set in config.json failed: {what}', number
         )
-    why = reason(step, number, start.argv[0], start.directory, " ".join(rest))
+    why = describe_step_error(step, number, start.argv[0], start.directory, " ".join(rest))
     return command_error(why, number if step == "exec" else 0)
 
 
-def reason(step: str, number: int, program: str, directory: str, detail: str) -> str:
+def describe_step_error(step: str, number: int, program: str, directory: str, detail: str) -> str:
     """Describe the error of a step in the supervisor's child."""
     match step, number:
         case "exec", errno.ENOENT if "/" in program:

@@ -85,7 +85,7 @@ class Supervisor:
         self.directory: str = next(take)
         self.uid: int = int(next(take))
         self.gid: int = int(next(take))
-        self.groups: list[int] = numbers(next(take))
+        self.groups: list[int] = parse_numbers(next(take))
         self.limits: list[tuple[int, ...]] = [
             tuple(map(int, x.split(":"))) for x in next(take).split(",") if x
         ]
@@ -106,13 +106,13 @@ class Supervisor:
         self.own_pid: int = os.getpid()
         self.main: int = 0
         self.status: int | None = None
-        self.dying: bool = False
-        self.telling: bool = False
+        self.is_terminating: bool = False
+        self.wants_log_notice: bool = False
         self.commands: bytes = b""
         self.outputs: dict[int, int | bytearray] = {}  # streams of the log, and of probes
         self.probes: dict[int, tuple[str, int, bytearray]] = {}
-        self.beside: dict[int, str] = {}
-        self.line: socket.socket = socket.socket(fileno=CONTROL)
+        self.executions: dict[int, str] = {}
+        self.socket: socket.socket = socket.socket(fileno=CONTROL)
         self.received: list[int] = []
 
     # -- the task
@@ -167,10 +167,10 @@ class Supervisor:
         output = self.outputs[out] = bytearray()
         self.probes[pid] = number, out, output
 
-    def probed(self, pid: int, status: int) -> None:
+    def finish_probe(self, pid: int, status: int) -> None:
         number, out, output = self.probes.pop(pid)
         if out in self.outputs:
-            self.take_output(out)  # all of it: one read empties a pipe
+            self.read_output(out)  # all of it: one read empties a pipe
         self.send(f"probed {number} {exit_code(status)} {output.hex()}")
 
     def end_probe(self, number: str) -> None:
@@ -196,7 +196,7 @@ class Supervisor:
         if pid < 0:
             self.send(f"executed {number} {CANNOT_RUN}")
             return
-        self.beside[pid] = number
+        self.executions[pid] = number
         self.send(f"executing {number} {pid}")
 
     def become_command(self, request: int, given: int, out: int, err: int) -> None:
@@ -208,7 +208,7 @@ class Supervisor:
         take = iter(read_frame(request))
         self.directory = next(take)
         self.uid, self.gid = int(next(take)), int(next(take))
-        self.groups = numbers(next(take))
+        self.groups = parse_numbers(next(take))
         argv = [next(take) for _ in range(int(next(take)))]
         self.env = dict(x.split("=", 1) for x in take)
         self.become_task(argv, out, err, request, self.join, given)
@@ -234,8 +234,8 @@ class Supervisor:
                 os.dup2(given if given >= 0 else os.open(os.devnull, os.O_RDONLY), 0)
             os.dup2(out, 1)
             os.dup2(err, 2)
-            self.give_pipes()
-            hear_all_signals()
+            self.chown_pipes()
+            reset_signals()
             step = "cgroup"
             for path in self.cgroups:
                 with open(path + "/cgroup.procs", "w") as file:
@@ -263,7 +263,7 @@ class Supervisor:
             os.write(bad, f"{step} 0 {error}".encode())
         os._exit(127)
 
-    def give_pipes(self) -> None:
+    def chown_pipes(self) -> None:
         """Let the task's user open its standard streams again by name, as ``/dev/stdout``."""
         for fd in (0, 1, 2) if self.uid >= 0 else ():
             if stat.S_ISFIFO(os.fstat(fd).st_mode):
@@ -308,7 +308,7 @@ class Supervisor:
         if self.no_new_privileges:
             prctl(PR_SET_NO_NEW_PRIVS, 1)
 
-    # -- its life
+    # -- the main loop
 
     def run(self, wake_r: int) -> None:
         """Run until the task and all its descendants have ended. Signals make ``wake_r``
@@ -318,7 +318,7 @@ class Supervisor:
         signal.signal(signal.SIGTERM, self.on_terminate)
         if not self.start():
             return
-        while self.status is None and not self.dying:
+        while self.status is None and not self.is_terminating:
             pause = None
             if self.handover is not None and self.node != CONTROL:
                 if number := self.handover.due_signal():
@@ -332,13 +332,13 @@ class Supervisor:
                     if self.handover.accept(CONTROL, self.main, self.given):
                         self.node = CONTROL
                 elif fd in self.outputs:
-                    self.take_output(fd)
+                    self.read_output(fd)
                 else:
                     os.read(wake_r, 512)
             self.reap()
         self.kill_all()
         for fd in list(self.outputs):
-            while fd in self.outputs and self.take_output(fd):
+            while fd in self.outputs and self.read_output(fd):
                 pass
         self.log.finish()
         self.remove_secrets()
@@ -350,12 +350,12 @@ class Supervisor:
     def wait_for_next(self) -> bool:
         """Close what is left of the task, and wait. Return whether the node sends another one."""
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if not self.is_reusable or self.dying or self.status is None:
+        if not self.is_reusable or self.is_terminating or self.status is None:
             return False
         for fd in (*self.outputs, *self.received):
             os.close(fd)
         self.log.close()
-        self.line.detach()
+        self.socket.detach()
         self.send("idle")
         received = b""
         while not received.endswith(b"\nnext\n"):
@@ -366,11 +366,11 @@ class Supervisor:
         return True
 
     def on_terminate(self, *_: object) -> None:
-        self.dying = True
+        self.is_terminating = True
 
     def listen(self) -> None:
         try:
-            data, came, _, _ = socket.recv_fds(self.line, 4096, DESCRIPTORS_MAX)
+            data, came, _, _ = socket.recv_fds(self.socket, 4096, DESCRIPTORS_MAX)
         except OSError:
             data, came = b"", []
         for fd in came:
@@ -381,21 +381,25 @@ class Supervisor:
             return
         *lines, self.commands = (self.commands + data).split(b"\n")
         for line in lines:
-            self.obey(line.decode().split())
+            self.handle_command(line.decode().split())
 
     def disconnect(self) -> None:
         """Handle the end of the connection: end the task, or wait for the next node."""
         if self.handover is None:
-            self.dying = True
+            self.is_terminating = True
             return
-        self.node, self.commands, self.telling = self.handover.listener.fileno(), b"", False
+        self.node, self.commands, self.wants_log_notice = (
+            self.handover.listener.fileno(),
+            b"",
+            False,
+        )
         while self.probes:  # the next node uses the same numbers for its own requests
             kill_with_group(self.probes.popitem()[0])
-        self.beside.clear()
+        self.executions.clear()
         while self.received:
             os.close(self.received.pop())
 
-    def obey(self, words: "list[str]") -> None:
+    def handle_command(self, words: "list[str]") -> None:
         if words[0] == "signal":
             self.signal_task(int(words[1]))
         elif words[0] == "kill":
@@ -409,15 +413,18 @@ class Supervisor:
         elif words[0] == "hide" and self.plan:
             self.sandbox["hide_sockets"](self.main, self.plan)
         elif words[0] == "tell":
-            self.telling = (int(words[1]), int(words[2])) == (self.log.generation, self.log.size)
-            if not self.telling:
+            self.wants_log_notice = (int(words[1]), int(words[2])) == (
+                self.log.generation,
+                self.log.size,
+            )
+            if not self.wants_log_notice:
                 self.send("news")
 
     def signal_task(self, number: int) -> None:
         if self.status is None:  # not reaped, so the number is still its own
             os.kill(self.main, number)
 
-    def take_output(self, fd: int) -> bool:
+    def read_output(self, fd: int) -> bool:
         """Move available output to the log, or keep a probe's; return whether more may follow."""
         try:
             data = os.read(fd, CHUNK_BYTES)
@@ -433,8 +440,8 @@ class Supervisor:
         if isinstance(stream, bytearray):
             stream += data
             del stream[:-PROBE_BYTES_MAX]
-        elif self.log.write(stream, data) and self.telling:
-            self.telling = False
+        elif self.log.write(stream, data) and self.wants_log_notice:
+            self.wants_log_notice = False
             self.send("news")
         return True
 
@@ -445,9 +452,9 @@ class Supervisor:
                 if pid == self.main:
                     self.status = status
                 if pid in self.probes:
-                    self.probed(pid, status)
-                if pid in self.beside:
-                    self.send(f"executed {self.beside.pop(pid)} {exit_code(status)}")
+                    self.finish_probe(pid, status)
+                if pid in self.executions:
+                    self.send(f"executed {self.executions.pop(pid)} {exit_code(status)}")
                 if pid == 0:
                     return
         except ChildProcessError:
@@ -475,7 +482,7 @@ class Supervisor:
         """Kill the processes that this one has started, and their groups."""
         self.signal_task(signal.SIGKILL)
         kill_group(self.main)  # a group keeps its number after its leader's end
-        for pid in (*self.probes, *self.beside):
+        for pid in (*self.probes, *self.executions):
             kill_with_group(pid)
 
     def code(self) -> int:
@@ -551,11 +558,11 @@ def exit_code(status: int) -> int:
     return code if code >= 0 else 128 - code
 
 
-def numbers(text: str) -> "list[int]":
+def parse_numbers(text: str) -> "list[int]":
     return [int(one) for one in text.split(",") if one]
 
 
-def hear_all_signals() -> None:
+def reset_signals() -> None:
     """Reset all signals, so that the task inherits none that the supervisor ignores."""
     signal.set_wakeup_fd(-1)
     for number in (*_IGNORED, signal.SIGCHLD, signal.SIGTERM):

@@ -29,7 +29,7 @@ import msgpack
 from pyswarm.agent.abilities import AdoptedTask
 from pyswarm.agent.context import task_context
 from pyswarm.executors.process.handover import OUTCOME, SOCKET
-from pyswarm.executors.process.supervised import MARK, Launch
+from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.task import ProcessTask
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import make_directory
@@ -41,7 +41,7 @@ from pyswarm.model.wire import decode_trusted, encode
 
 SUMMARY = "summary.json"
 
-ANSWER_S = 20.0
+GREETING_TIMEOUT_S = 20.0
 """How long a node waits for all supervisors. Only a stopped or stuck one takes this long."""
 
 NO_SESSION = -1  # the session's number may belong to unrelated processes by now
@@ -51,7 +51,7 @@ _RECORDED = ("argv", "env", "directory", "uid", "gid", "groups", "check", "cgrou
 
 
 @attrs.frozen
-class Running:
+class RunningTask:
     """A task whose supervisor has answered at ``connection``."""
 
     task: ProcessTask
@@ -67,7 +67,7 @@ class Running:
 class Survivors:
     """The tasks of earlier nodes, by what has become of them."""
 
-    running: list[Running] = attrs.field(factory=list)
+    running: list[RunningTask] = attrs.field(factory=list)
     ended: list[tuple[ProcessTask, bytes]] = attrs.field(factory=list)
     """Each with its supervisor's last messages."""
     unstarted: list[str] = attrs.field(factory=list)
@@ -80,7 +80,11 @@ def make_survivable(task: ProcessTask, directory: Path, kept: tuple[str, ...]) -
     launch = attrs.evolve(task.launch, live_dir=str(directory), kept=kept)
     remove_tree(directory)
     make_directory(directory, 0o700)
-    summary = {"mark": launch.env[MARK], "program": launch.argv[0], "directory": launch.directory}
+    summary = {
+        "mark": launch.env[TASK_TOKEN_VARIABLE],
+        "program": launch.argv[0],
+        "directory": launch.directory,
+    }
     (directory / SUMMARY).write_text(json.dumps(summary), encoding="ascii")
     plan = json.loads(launch.plan or "{}")
     record = {
@@ -103,12 +107,12 @@ def make_survivable(task: ProcessTask, directory: Path, kept: tuple[str, ...]) -
 
 def find_survivors(directories: Mapping[str, Path]) -> Survivors:
     """Examine the live directories, given by task id, and kill what is left of lost tasks."""
-    found, deadline = Survivors(), time.monotonic() + ANSWER_S
+    found, deadline = Survivors(), time.monotonic() + GREETING_TIMEOUT_S
     # All are connected first, so that their supervisors answer concurrently.
     connections = {task_id: _connect(path) for task_id, path in directories.items()}
     for task_id, path in directories.items():
         if greeting := _read_greeting(connection := connections[task_id], deadline):
-            found.running.append(_running(connection, greeting))
+            found.running.append(_running_task(connection, greeting))
             continue
         connection.close()
         if not (path / SOCKET).exists():
@@ -121,9 +125,9 @@ def find_survivors(directories: Mapping[str, Path]) -> Survivors:
             found.lost.append(task_id)
             continue
         if (path / OUTCOME).exists() and (outcome := (path / OUTCOME).read_bytes()):
-            found.ended.append((_ended(task_id, summary), outcome))
+            found.ended.append((_ended_task(task_id, summary), outcome))
         else:
-            kill_rest(NO_SESSION, f"{MARK}={summary['mark']}")
+            kill_rest(NO_SESSION, f"{TASK_TOKEN_VARIABLE}={summary['mark']}")
             found.lost.append(task_id)
     return found
 
@@ -159,7 +163,7 @@ def _read_greeting(connection: socket.socket, deadline: float) -> list[str]:
         return []
 
 
-def _running(connection: socket.socket, greeting: list[str]) -> Running:
+def _running_task(connection: socket.socket, greeting: list[str]) -> RunningTask:
     supervisor, pid, descriptors, packed = greeting[:4]
     record = msgpack.unpackb(
         bytes.fromhex(packed),
@@ -177,11 +181,18 @@ def _running(connection: socket.socket, greeting: list[str]) -> Running:
     )
     connection.setblocking(False)
     adopted = AdoptedTask(context.id, context.env, network, user)
-    return Running(task, adopted, connection, int(supervisor), int(pid), tuple(record["tmpfs"]))
+    return RunningTask(task, adopted, connection, int(supervisor), int(pid), tuple(record["tmpfs"]))
 
 
-def _ended(task_id: str, summary: Mapping[str, str]) -> ProcessTask:
+def _ended_task(task_id: str, summary: Mapping[str, str]) -> ProcessTask:
     """Return a task that has ended. Its spec was lost with its supervisor, and is not needed."""
     context = task_context(Task(task_id, "", TaskSpec(ContainerSpec("host"))), hostname="")
-    launch = Launch((summary["program"],), {MARK: summary["mark"]}, summary["directory"], "", 0, 0)
+    launch = Launch(
+        (summary["program"],),
+        {TASK_TOKEN_VARIABLE: summary["mark"]},
+        summary["directory"],
+        "",
+        0,
+        0,
+    )
     return ProcessTask(context, launch, 0)

@@ -6,7 +6,7 @@ import attrs
 import trio
 
 from pyswarm.agent.executor import TaskContext
-from pyswarm.executors.process.supervised import Launch, Supervised
+from pyswarm.executors.process.supervised import Launch, SupervisedTask
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.specs import PortConfig
 
@@ -25,6 +25,6 @@ class ProcessTask:
     uses: tuple[VolumeMount, ...] = ()
     paths: tuple[str, ...] = ()  # host paths that the task must see
     ports: tuple[PortConfig, ...] = ()  # the host ports that were chosen for it
-    process: Supervised | None = None
+    process: SupervisedTask | None = None
     address: str = ""  # where the host reaches a task with a network namespace of its own
     begun: trio.Event = attrs.field(factory=trio.Event)

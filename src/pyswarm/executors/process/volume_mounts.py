@@ -31,7 +31,7 @@ from pyswarm.executors.volume_options import (
 )
 from pyswarm.ioutil.thread import OwnThread
 
-NETWORKED = ("nfs", "cifs")
+NETWORK_FILE_SYSTEMS = ("nfs", "cifs")
 """Kinds of file systems whose server may be given by name; the kernel wants an address."""
 
 
@@ -47,7 +47,7 @@ class VolumeMount:
     subpath: str = ""
 
 
-class _Mounted:
+class _SharedMount:
     """One mount and the thread that it lives in."""
 
     def __init__(self) -> None:
@@ -58,11 +58,11 @@ class _Mounted:
     async def copy(self, use: VolumeMount) -> int:
         """Return a descriptor of the mount. A file server may be slow, so this can be cancelled."""
         await self.thread.run_or_leave(self._make, use)
-        return await self.thread.run(_copied, use)
+        return await self.thread.run(_clone_mount, use)
 
     def _make(self, use: VolumeMount) -> None:
         if not self._is_made:
-            sandbox.call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNS))
+            sandbox.check_call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNS))
             sandbox.mount("", "/", "", sandbox.MS_REC | sandbox.MS_SLAVE)
             mount(use)
             self._is_made = True
@@ -75,7 +75,7 @@ class _Mounted:
             self.thread.leave()
 
 
-def _copied(use: VolumeMount) -> int:
+def _clone_mount(use: VolumeMount) -> int:
     try:
         return sandbox.clone(use.path, use.subpath)
     except OSError as error:
@@ -84,16 +84,16 @@ def _copied(use: VolumeMount) -> int:
         raise TaskFailed(f"starting container failed: {where}: {why}") from None
 
 
-class Hold:
+class MountLease:
     """Descriptors of one task's mounts, kept at least until they are released."""
 
-    def __init__(self, live: dict[str, _Mounted]) -> None:
+    def __init__(self, live: dict[str, _SharedMount]) -> None:
         self._live = live
-        self._held: list[tuple[str, _Mounted]] = []
+        self._held: list[tuple[str, _SharedMount]] = []
         self.descriptors: list[int] = []
 
     async def add(self, use: VolumeMount) -> None:
-        one = self._live.setdefault(use.name, _Mounted())
+        one = self._live.setdefault(use.name, _SharedMount())
         one.users += 1
         self._held.append((use.name, one))
         self.descriptors.append(await one.copy(use))
@@ -117,11 +117,11 @@ class VolumeMounts:
     """The mounts of one executor."""
 
     def __init__(self) -> None:
-        self._live: dict[str, _Mounted] = {}
+        self._live: dict[str, _SharedMount] = {}
 
-    async def hold(self, uses: Sequence[VolumeMount]) -> Hold:
+    async def hold(self, uses: Sequence[VolumeMount]) -> MountLease:
         """Mount what a starting task needs. Raises :class:`TaskFailed`."""
-        hold = Hold(self._live)
+        hold = MountLease(self._live)
         try:
             for use in uses:
                 await hold.add(use)
@@ -140,24 +140,26 @@ def mount(use: VolumeMount) -> None:
             raise TaskFailed("missing device in volume options")
         device, words = resolve_server(kind, device, words)
         flags, data = parse_options(words)
-        _called(device, use.path, kind, flags, data)
+        _mount_calls(device, use.path, kind, flags, data)
     except TaskFailed as error:
         text = mask_passwords(f"error while mounting volume '{use.path}': {error.message}", words)
         raise TaskFailed(f"starting container failed: {text}") from None
 
 
-def _called(device: str, path: str, kind: str, flags: int, data: str) -> None:
+def _mount_calls(device: str, path: str, kind: str, flags: int, data: str) -> None:
     """Make the calls that create one mount, as Docker does."""
     own = flags & ~PROPAGATIONS
     if data or not (flags & MS_REMOUNT or device in ("", "none")):
-        _call(device, path, kind, own, data)
+        _mount_call(device, path, kind, own, data)
     if flags & PROPAGATIONS:
-        _call("", path, "", flags & (PROPAGATIONS | MS_REC | MS_SILENT), "", "remount")
+        _mount_call("", path, "", flags & (PROPAGATIONS | MS_REC | MS_SILENT), "", "remount")
     if own & MS_BIND and own & MS_RDONLY:
-        _call("", path, "", own | MS_REMOUNT, "", "remount-ro")
+        _mount_call("", path, "", own | MS_REMOUNT, "", "remount-ro")
 
 
-def _call(device: str, path: str, kind: str, flags: int, data: str, verb: str = "mount") -> None:
+def _mount_call(
+    device: str, path: str, kind: str, flags: int, data: str, verb: str = "mount"
+) -> None:
     try:
         sandbox.mount(device, path, kind, flags, data)
     except OSError as error:
@@ -169,7 +171,7 @@ def _call(device: str, path: str, kind: str, flags: int, data: str, verb: str = 
 
 def resolve_server(kind: str, device: str, words: str) -> tuple[str, str]:
     """Return device and options with a file server's address in place of its name."""
-    if kind not in NETWORKED:
+    if kind not in NETWORK_FILE_SYSTEMS:
         return device, words
     if name := value_of(words, "addr"):
         address = address_of(name)

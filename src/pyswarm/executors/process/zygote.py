@@ -32,14 +32,14 @@ DESCRIPTORS_MAX = 253  # the most descriptors in one request
 class Zygote:
     """The process that forks supervisors."""
 
-    def __init__(self, line: socket.socket) -> None:
-        self.line = line
+    def __init__(self, connection: socket.socket) -> None:
+        self.connection = connection
         self.supervisors: dict[int, None] = {}
-        size = int.from_bytes(line.recv(4, socket.MSG_WAITALL), "big")
-        programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
+        size = int.from_bytes(connection.recv(4, socket.MSG_WAITALL), "big")
+        programs = connection.recv(size, socket.MSG_WAITALL).split(b"\0")
         self.sandbox: dict[str, Any]
         self.supervisor: dict[str, Any]
-        log, self.supervisor, self.sandbox, landlock, handover = map(loaded, programs)
+        log, self.supervisor, self.sandbox, landlock, handover = map(load_program, programs)
         # programs that are passed as source code cannot import each other
         self.supervisor.update(Log=log["Log"], Handover=handover["Handover"])
         self.sandbox.update({name: landlock[name] for name in ("deny", "hide_other_processes")})
@@ -47,19 +47,19 @@ class Zygote:
     def serve(self) -> None:
         """Serve requests until the node closes the socket."""
         while True:
-            request, descriptors, _, _ = socket.recv_fds(self.line, 100, DESCRIPTORS_MAX)
+            request, descriptors, _, _ = socket.recv_fds(self.connection, 100, DESCRIPTORS_MAX)
             if not request:
                 return
             for descriptor in descriptors:
                 os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
-            verb, *words = request.decode().split()
-            if verb == "start":
+            command, *words = request.decode().split()
+            if command == "start":
                 answer = self.start(descriptors[0], descriptors[1:])
                 for descriptor in descriptors:
                     os.close(descriptor)
             else:
-                answer = self.end(verb, int(words[0]))
-            self.line.send(answer.encode())
+                answer = self.end(command, int(words[0]))
+            self.connection.send(answer.encode())
 
     def start(self, own: int, given: "list[int]") -> str:
         """Fork a supervisor with this socket, and mounts for its task."""
@@ -70,7 +70,7 @@ class Zygote:
             return f"error {error.errno or 0}"
         if pid == 0:
             try:
-                os.dup2(own, self.line.detach())
+                os.dup2(own, self.connection.detach())
                 os.close(own)
                 self.supervisor["main"](parent, self.sandbox, given)
             finally:
@@ -78,9 +78,9 @@ class Zygote:
         self.supervisors[pid] = None
         return f"pid {pid}"
 
-    def end(self, verb: str, pid: int) -> str:
+    def end(self, command: str, pid: int) -> str:
         if pid in self.supervisors:
-            if verb == "kill":
+            if command == "kill":
                 os.kill(pid, signal.SIGKILL)
             else:
                 os.waitpid(pid, 0)
@@ -88,7 +88,7 @@ class Zygote:
         return "done"
 
 
-def loaded(program: bytes) -> "dict[str, Any]":
+def load_program(program: bytes) -> "dict[str, Any]":
     names: dict[str, Any] = {"__name__": "program"}
     exec(program, names)
     return names

@@ -376,22 +376,22 @@ class Command:
     options: tuple[str, ...] | None = ()
 
 
-def _one(do: Handler) -> Command:
+def _single_id_command(do: Handler) -> Command:
     return Command(do, "ID", 1, 1)
 
 
-def _some(do: Handler) -> Command:
+def _multi_id_command(do: Handler) -> Command:
     return Command(do, "ID ...", 1, MEMBERS_MAX)
 
 
-def _filter(do: Handler) -> Command:
+def _filter_command(do: Handler) -> Command:
     return Command(do, "[ID ...] [type=T] [from=N]", 0, MEMBERS_MAX, ("type", "from"))
 
 
 COMMANDS: dict[str, Command] = {
     "add-nodes": Command(add_nodes, "N [learners=M] [setting=V ...]", 1, 1, None),
-    "add-node": _one(add_node),
-    "campaign": _one(campaign),
+    "add-node": _single_id_command(add_node),
+    "campaign": _single_id_command(campaign),
     "propose": Command(propose, "ID DATA ...", 2, NUMBER_MAX),
     "propose-conf-change": Command(
         propose_conf_change, "ID add [voter] | promote N | demote N | remove N [force]", 2, 4
@@ -399,21 +399,21 @@ COMMANDS: dict[str, Command] = {
     "transfer-leadership": Command(transfer_leadership, "ID [N]", 1, 2),
     "read": Command(read, "ID NAME", 2, 2),
     "tick": Command(tick, "ID COUNT", 2, 2),
-    "tick-heartbeat": _some(tick_heartbeat),
-    "tick-election": _some(tick_election),
+    "tick-heartbeat": _multi_id_command(tick_heartbeat),
+    "tick-election": _multi_id_command(tick_election),
     "process-ready": Command(process_ready, "ID ... [sync=no]", 1, MEMBERS_MAX, ("sync",)),
-    "sync": _some(sync),
-    "deliver-msgs": _filter(deliver_msgs),
-    "drop": _filter(drop),
-    "stabilize": _filter(stabilize),
-    "isolate": _some(isolate),
+    "sync": _multi_id_command(sync),
+    "deliver-msgs": _filter_command(deliver_msgs),
+    "drop": _filter_command(drop),
+    "stabilize": _filter_command(stabilize),
+    "isolate": _multi_id_command(isolate),
     "heal": Command(heal),
     "crash": Command(crash, "ID [keep]", 1, 2),
-    "restart": _one(restart),
+    "restart": _single_id_command(restart),
     "compact": Command(compact, "ID [keep=N]", 1, 1, ("keep",)),
     "report-unreachable": Command(report_unreachable, "ID N", 2, 2),
-    "step-down": _one(step_down),
-    "status": _one(status),
+    "step-down": _single_id_command(step_down),
+    "status": _single_id_command(status),
     "raft-state": Command(raft_state),
     "raft-log": Command(raft_log, "[ID ...]", 0, MEMBERS_MAX),
 }

@@ -296,7 +296,7 @@ async def test_a_prepared_task_keeps_its_networks_when_the_engine_is_back(
             cleaned.set()
 
     monkeypatch.setattr(Leftovers, "remove", clean)
-    monkeypatch.setattr(watch.EngineWatch, "_look_after", lose_once)
+    monkeypatch.setattr(watch.EngineWatch, "_ping_loop", lose_once)
     async with ContainerExecutor(an_engine.address) as executor:
         await executor.take_up(NODE, (), is_lasting=False)
         await executor.prepare(task_on_networks())

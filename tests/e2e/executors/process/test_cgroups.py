@@ -54,7 +54,7 @@ def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Path
     except OSError:
         pytest.skip("this process is not at the top of the hierarchy")
     monkeypatch.setattr(cgroups, "CONTROLLERS", used)
-    monkeypatch.setattr(Cgroups, "_values", lambda *_: {used[0]: {}})
+    monkeypatch.setattr(Cgroups, "_limit_files", lambda *_: {used[0]: {}})
     own = root / f"test:{os.urandom(4).hex()}.service"
     own.mkdir()
     (tmp_path / "cgroup").write_text(f"0::/{own.name}\n", encoding="ascii")

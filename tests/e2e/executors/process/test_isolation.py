@@ -118,7 +118,7 @@ def test_an_ordinary_user_gets_a_user_namespace() -> None:
 
 @pytest.mark.skipif(landlock.abi() < landlock.ABI_REFER, reason="no Landlock here")
 def test_without_namespaces_landlock_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(isolation, "_works", lambda *_: False)
+    monkeypatch.setattr(isolation, "_is_usable", lambda *_: False)
     reachable = [] if landlock.abi() >= landlock.ABI_RESOLVE_UNIX else ["socket"]
     assert sorted(as_nobody()) == sorted(OWN + reachable)
     assert "keys" in as_nobody(mounts_state=True)
@@ -131,7 +131,7 @@ async def test_isolation_can_be_turned_off() -> None:
 async def test_a_kernel_without_any_method_gets_one_warning(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(isolation, "_works", lambda *_: False)
+    monkeypatch.setattr(isolation, "_is_usable", lambda *_: False)
     monkeypatch.setattr(landlock, "abi", lambda: 0)
     with caplog.at_level(logging.WARNING, "pyswarm.executor"):
         for _ in range(2):

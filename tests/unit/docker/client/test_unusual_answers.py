@@ -66,7 +66,7 @@ async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPa
 def test_interrupted_netlink_dump_is_retried() -> None:
     """It may lack what never changed, so it is asked for again."""
     exceptions = pytest.importorskip("pyroute2.netlink.exceptions")
-    from pyswarm.dataplane.overlay.fabric import whole
+    from pyswarm.dataplane.overlay.fabric import dump_consistently
 
     asked: list[int] = []
 
@@ -77,4 +77,4 @@ def test_interrupted_netlink_dump_is_retried() -> None:
             raise exceptions.NetlinkDumpInterrupted
         yield "10.0.0.2"
 
-    assert whole(addresses) == ["10.0.0.1", "10.0.0.2"]
+    assert dump_consistently(addresses) == ["10.0.0.1", "10.0.0.2"]

@@ -55,7 +55,7 @@ def local_node(executor: Patient, nursery: trio.Nursery) -> tuple[LocalNode, Exe
     machine = SimpleNamespace(agent=agent, node_id="n1")
     member: Any = SimpleNamespace(node=SimpleNamespace(bridge=bridge, machine=machine))
     asked: Any = executor
-    return LocalNode(lambda: member, lambda: asked, bridge.lives.clock), bridge, agent
+    return LocalNode(lambda: member, lambda: asked, bridge.task_times.clock), bridge, agent
 
 
 async def see_it_become_healthy() -> None:

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from pyswarm.agent import TaskContext, TaskRejected
-from pyswarm.executors.container.creation import creation
+from pyswarm.executors.container.creation import create_body
 from pyswarm.executors.container.field_support import (
     FIELD_SUPPORT,
     RELEASES,
     SINCE,
     check,
+    dropped_limits,
     honours,
-    lost_limits,
 )
 from pyswarm.executors.field_support import Support, names
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
@@ -101,17 +101,17 @@ def test_tmpfs_options_are_passed_to_the_engine(options: str) -> None:
     mount = Mount("/m", type=MountType.TMPFS, tmpfs=TmpfsOptions(options=options))
     container = ContainerSpec("x", mounts=(mount,))
     task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})
-    mounts = creation(task, "x", {})["HostConfig"]["Mounts"]
+    mounts = create_body(task, "x", {})["HostConfig"]["Mounts"]
     assert mounts[0]["TmpfsOptions"] == {"Options": [["exec"], ["size", "5"]]}
 
 
 def test_ports_that_an_engine_without_a_network_does_not_publish_are_named() -> None:
     asked = {"PortBindings": {"80/tcp": [{"HostPort": "81"}]}}
     shown = {"NetworkSettings": {"Ports": {"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "81"}]}}}
-    assert lost_limits(asked, shown, ()) == []
+    assert dropped_limits(asked, shown, ()) == []
     for nothing in ({}, {"80/tcp": None}, None):
         lost = {"NetworkSettings": {"Ports": nothing}}
-        assert lost_limits(asked, lost, ()) == ["published ports"]
+        assert dropped_limits(asked, lost, ()) == ["published ports"]
 
 
 def test_podman_is_not_judged_by_its_api_version_alone() -> None:
@@ -128,7 +128,7 @@ def test_bind_only_mount_options_are_sent_as_binds() -> None:
     container = ContainerSpec("x", mounts=(volume,))
     task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})
     files = {"/run/secrets/key": "/dev/shm/key"}
-    assert "Binds" not in creation(task, "x", files)["HostConfig"]
-    host = creation(task, "x", files, is_podman=True, has_selinux=True)["HostConfig"]
+    assert "Binds" not in create_body(task, "x", files)["HostConfig"]
+    host = create_body(task, "x", files, is_podman=True, has_selinux=True)["HostConfig"]
     assert host["Binds"] == ["data:/v:rw,nocopy", "/dev/shm/key:/run/secrets/key:ro,Z"]
     assert "Mounts" not in host

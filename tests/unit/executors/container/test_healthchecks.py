@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.executors.container.healthchecks import note_of
+from pyswarm.executors.container.healthchecks import failure_note
 
 
 @pytest.mark.parametrize(
@@ -20,8 +20,8 @@ from pyswarm.executors.container.healthchecks import note_of
 def test_health_log_is_summarized_as_a_note(status: str, code: int, note: str) -> None:
     log = [{"ExitCode": 0, "Output": "yes"}, {"ExitCode": code, "Output": "no\n"}]
     found = {"State": {"Health": {"Status": status, "FailingStreak": 2, "Log": log}}}
-    assert note_of(found) == note
+    assert failure_note(found) == note
 
 
 def test_container_without_a_health_check_has_no_note() -> None:
-    assert note_of({"State": {"Health": None}}) == ""
+    assert failure_note({"State": {"Health": None}}) == ""

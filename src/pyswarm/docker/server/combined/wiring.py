@@ -77,7 +77,7 @@ class Wiring:
             if not network.spec.attachable:
                 raise Refused(403, f"network {network.spec.name} not manually attachable")
             async with self._creating:
-                await local_networks.provide(self._client, network)
+                await local_networks.ensure_network(self._client, network)
             return network.spec.name, False
         with suppress(NoSuchObject):
             found = await self._client.ask("GET", f"/networks/{quote(reference, safe='')}")
