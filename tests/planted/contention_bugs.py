@@ -31,7 +31,7 @@ def serves_services_by_their_random_ids(patch: Patch) -> None:
 @planted("contention", seed=3, finds="has lost its room")
 def frees_the_room_of_a_slot_that_is_updated(patch: Patch) -> None:
     """The successor that an update creates keeps no room."""
-    patch.setattr("pyswarm.orchestrator.update.room_to_keep", lambda view, tasks: None)
+    patch.setattr("pyswarm.orchestrator.update.resources_to_keep", lambda view, tasks: None)
 
 
 @planted("contention", seed=1, finds="another slot keeps")

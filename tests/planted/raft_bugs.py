@@ -117,10 +117,10 @@ def cuts_the_log_for_a_repeated_message(patch: Patch) -> None:
     def careless(self: RaftLog, prev_index: int, entries: Any) -> Any:
         keep = max(prev_index, self.commit_index)
         if keep < self.last_index:
-            self.cut_after(keep)
+            self.truncate_after(keep)
         return [entry for entry in entries if entry.index > keep]
 
-    patch.setattr(RaftLog, "after_agreement", careless)
+    patch.setattr(RaftLog, "missing_suffix", careless)
 
 
 @planted("raft")
@@ -147,4 +147,4 @@ def listens_to_a_removed_member(patch: Patch) -> None:
 @planted("raft", seed=329)
 def goes_on_with_an_older_disk(patch: Patch) -> None:
     """A member whose disk was put back to an older copy is not told what it has forgotten."""
-    patch.setattr(starts, "forget", lambda *_: None)
+    patch.setattr(starts, "mark_disk_outdated", lambda *_: None)

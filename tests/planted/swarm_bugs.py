@@ -37,8 +37,8 @@ def starts_a_task_twice(patch: Patch) -> None:
     assign = Worker.assign
 
     def careless(self: Worker, now: float, message: Any) -> Any:
-        if message.full and self._works:
-            self._works.clear()
+        if message.full and self._tasks:
+            self._tasks.clear()
         return assign(self, now, message)
 
     patch.setattr(Worker, "assign", careless)
@@ -49,7 +49,7 @@ def leaks_an_address(patch: Patch) -> None:
     """The address of a task that has ended is never free again."""
 
     def careless(self: NetworkLeases, holder: str) -> bool:
-        return bool(self._held.pop(holder, ()))
+        return bool(self._addresses.pop(holder, ()))
 
     patch.setattr(NetworkLeases, "release", careless)
 

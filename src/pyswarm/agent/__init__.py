@@ -1,4 +1,5 @@
-"""Internal: the agent: runs the tasks assigned to a node and reports their states to the leader.
+"""Internal: the agent, which runs the tasks assigned to a node and reports their states to the
+leader.
 
 Read :mod:`pyswarm.agent.progress` first (the steps of a task), then :mod:`pyswarm.agent.worker`
 (all tasks of a node), :mod:`pyswarm.agent.session` (the session with the leader) and

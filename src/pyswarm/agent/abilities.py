@@ -124,8 +124,8 @@ class RejoinsNetworks(Protocol):
     interfaces."""
 
     async def rejoin(self, task: TaskContext, /) -> None:
-        """Have :attr:`TaskContext.attach` complete the namespace of a task from before a restart of
-        the node, if the task still runs in one. Its files are not in ``task``."""
+        """After a restart of the node, let :attr:`TaskContext.attach` set up the network namespace
+        of a task again, if the task still runs in one. The task's files are not in ``task``."""
         ...
 
 
@@ -226,10 +226,12 @@ class OutlivesNodes(Protocol):
     """Runs tasks that can outlive their node's process, as containers do."""
 
     async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
-        """Take over what earlier runs of the node left: ``tasks`` continue, the rest is removed.
+        """Take over the tasks of earlier runs of the node. Those in ``tasks`` continue, and the
+        others are removed.
 
-        Called before any other operation, and when the node leaves its swarm. ``is_lasting``: the
-        node may start again, so ended tasks and their logs are kept when this executor is closed.
+        This is called before any other operation, and when the node leaves its swarm.
+        ``is_lasting`` means that the node may start again, so ended tasks and their logs are kept
+        when this executor is closed.
         """
         ...
 
@@ -245,7 +247,8 @@ class AdoptedTask:
     network_namespace: str = ""
     """A path that opens its network namespace; "" if it shares the host's network."""
     user_namespace: str = ""
-    """The same for the user namespace that owns it; "" for the node's own."""
+    """A path that opens the user namespace which owns its network namespace; "" for the node's
+    own."""
 
 
 @exported_by("pyswarm.executors")
@@ -267,8 +270,9 @@ class RestoresTasks(OutlivesNodes, Protocol):
         ...
 
     def use_state_dir(self, path: str | None, /) -> None:
-        """Accept a place in the node's state directory, if it has one, before ``take_up``. Raises
-        ``InvalidArgument`` if the executor is left without a place for its state."""
+        """Receive a path in the node's state directory, or None if it has none. This is called
+        before ``take_up``. Raises ``InvalidArgument`` if the executor then has nowhere to keep its
+        state."""
         ...
 
 

@@ -153,26 +153,26 @@ class Agent:
                 if self._session.is_with(input.manager):
                     out += self._on_message(now, input.message, input.manager)
             case OperationDone():
-                out += self._worker.done(now, input)
+                out += self._worker.on_operation_done(now, input)
             case TaskUnhealthy(task_id):
-                out += self._worker.unhealthy(task_id)
+                out += self._worker.on_unhealthy(task_id)
             case TaskListens(task_id, ports):
-                out += self._worker.listens(task_id, ports)
+                out += self._worker.on_listening(task_id, ports)
             case TaskProgress(task_id, message):
                 self._worker.progress(task_id, message)
             case ManagersKnown():
-                out += self._session.managers_known(now, input)
+                out += self._session.on_managers_known(now, input)
             case SessionLost():
-                out += self._session.lost(now, input)
+                out += self._session.on_connection_lost(now, input)
             case DescriptionChanged(description):
                 out += self._describe(now, description)
             case Stop(keep_tasks):
                 return self._stop(now, keep_tasks)
             case _:
                 pass
-        out += self._worker.due(now)
-        out += self._session.due(now)
-        if (missing := self._session.outage.due(now)) is not None:
+        out += self._worker.on_tick(now)
+        out += self._session.on_tick(now)
+        if (missing := self._session.outage.warning_due(now)) is not None:
             out.append(missing)
         return out + self._report(now)
 
@@ -185,18 +185,18 @@ class Agent:
                 return self._assign(now, message)
             case StatusRecorded(session_id, sequence):
                 if session_id == self.session_id:
-                    self._reporter.recorded(sequence)
+                    self._reporter.on_recorded(sequence)
             case HeartbeatAnswer():
-                return session.answered(now, message)
+                return session.on_heartbeat_answer(now, message)
             case SessionOpened():
-                out = session.opened(now, message, manager)
+                out = session.on_opened(now, message, manager)
                 if out:
                     self._reporter.restart(self._worker.statuses())
                 return out
             case SessionChanged():
                 session.changed(message)
             case SessionRefused():
-                return session.refused(now, message, manager)
+                return session.on_refused(now, message, manager)
         return []
 
     def _assign(self, now: float, part: Assignments) -> list[Effect]:
@@ -204,7 +204,7 @@ class Agent:
             return self._session.reopen(now, "assignments are missing")
         if not self._session.accepts(part):
             return []
-        message = self._session.assigned(part)
+        message = self._session.on_assignments(part)
         if message is None:
             return self._session.send_heartbeat(now)
         effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
@@ -223,7 +223,7 @@ class Agent:
         session = self._session
         if not session.is_open or session.manager is None:
             return []
-        report = self._reporter.next(now, session.id)
+        report = self._reporter.next_report(now, session.id)
         return [] if report is None else [ToManager(session.manager, report)]
 
     def _stop(self, now: float, keep_tasks: bool) -> list[Effect]:
@@ -234,7 +234,7 @@ class Agent:
     def _step_stopping(self, now: float, input: AgentInput) -> list[Effect]:
         out: list[Effect] = []
         if isinstance(input, OperationDone):
-            out += self._worker.done(now, input)
+            out += self._worker.on_operation_done(now, input)
         return out + self._finish()
 
     def _finish(self) -> list[Effect]:

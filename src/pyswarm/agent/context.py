@@ -1,4 +1,4 @@
-"""Builds what an executor gets for a task: its environment and files.
+"""Builds the context that an executor gets for a task: its environment and files.
 
 The swarm sets these variables in the environment of each task:
 

@@ -1,7 +1,8 @@
-"""The executor protocol: what runs the tasks of a node, and the values it gets and returns.
+"""The executor protocol, by which a node runs its tasks, and the types of its arguments and
+results.
 
-An executor offers asynchronous operations on single tasks. The agent decides when to call which;
-the executor carries it out and reports the result:
+An executor offers asynchronous operations on single tasks. The agent decides which operation to
+call and when; the executor performs it and reports the result:
 
 ``prepare``   get everything ready that the task needs (idempotent);
 ``start``     run the task; returns as soon as it runs;
@@ -63,7 +64,7 @@ class TaskFailed(FailedPrecondition):
 
 @exported_by("pyswarm.executors")
 class TaskGone(NotFound):
-    """The executor does not have this task, or no longer."""
+    """The executor does not have this task, or has lost it."""
 
 
 @exported_by("pyswarm.executors")
@@ -126,9 +127,10 @@ class TaskContext:
     """Reports the progress of ``prepare`` or ``start``; the task's message shows it. Each call
     writes to the swarm's log, so call it every few seconds at most."""
     attach: Attach | None = attrs.field(default=None, repr=False, eq=False)
-    """Makes a network namespace for the task, or completes the one whose descriptor it is given. A
-    second argument is the ``resolv.conf`` of a namespace that has a DNS server already, which then
-    gets the questions about other names. None if the task shares the host's network."""
+    """Creates a network namespace for the task, or sets up the one whose descriptor it is given. An
+    optional second argument is the ``resolv.conf`` of a namespace that already has a DNS server, to
+    which queries for other names are then forwarded. It is None if the task shares the host's
+    network."""
     wants_host_network: bool = False
     """Whether the service asks for the host's network, on a node where tasks have their own."""
     wait_stop: Callable[[float | None], bool] = attrs.field(default=_never, repr=False, eq=False)

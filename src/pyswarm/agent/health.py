@@ -29,9 +29,10 @@ UNHEALTHY_CODE = 137  # the exit code of a task that was ended because it was un
 
 CHECK_FORMS = ("CMD", "CMD-SHELL")
 
-CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")  # terminal control sequences, such as colours
+# Terminal control sequences, such as colours.
+TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 LINE_MAX = 200  # characters of a probe's output that are kept, in each copy of the swarm's state
-NO_CODE = -1  # the exit code of a probe that did not end in time, in an engine's log
+TIMEOUT_EXIT_CODE = -1  # the exit code of a probe that did not end in time, in an engine's log
 
 
 class HealthState(StrEnum):
@@ -71,10 +72,12 @@ def probe_failure(code: int, output: str) -> str:
 
     Of the output, only the last line is kept, where programs put the reason, without control codes.
     """
-    lines = [one for line in CODES.sub("", output).splitlines() if (one := line.strip())]
+    lines = [one for line in TERMINAL_CODES.sub("", output).splitlines() if (one := line.strip())]
     description = "".join(one if one.isprintable() else " " for one in "".join(lines[-1:]))
     description = description if len(description) <= LINE_MAX else f"{description[:LINE_MAX]}…"
-    return ": ".join(filter(None, ("" if code == NO_CODE else f"exit code {code}", description)))
+    return ": ".join(
+        filter(None, ("" if code == TIMEOUT_EXIT_CODE else f"exit code {code}", description))
+    )
 
 
 def health_note(state: HealthState, failures: int, retries: int, why: str) -> str:

@@ -1,9 +1,8 @@
 """Warnings about a long time without a session.
 
 Without a session, the tasks of a worker keep running, but the swarm does not count it as ready, and
-the worker may be the only one that knows why. So it warns after half a minute, and again after
-pauses that double up to an hour. It warns at the end of a round of requests, so that no timer is
-needed.
+only the worker may know why. It therefore warns after half a minute, and again after pauses that
+double up to an hour. It warns at the end of a round of requests, so that no timer is needed.
 
 While the connection to a manager cannot be reopened yet, requests to it fail without a reason: the
 reason of the last failure then still counts.
@@ -22,7 +21,7 @@ LOST = "connection lost"
 class Outage:
     """Measures the time without a session, and decides when to warn."""
 
-    __slots__ = ("_asked", "_last", "_warned", "_problems", "_warn_at", "_since", "warning")
+    __slots__ = ("_asked", "_last", "_problems", "_since", "_warn_at", "_warned", "warning")
 
     def __init__(self) -> None:
         self.warning: SessionMissing | None = None  # the last warning, while there is no session
@@ -37,14 +36,14 @@ class Outage:
         self._problems: dict[str, tuple[str, bool]] = {}
         self._last = ""
 
-    def asked(self, now: float, addr: str) -> None:
+    def on_requested(self, now: float, addr: str) -> None:
         """Note a request for a session to the manager at ``addr``."""
         self._asked[addr] = None
         if self._since is None:
             self._since = now
             self._warn_at = now + WARN_AFTER_SECONDS
 
-    def failed(self, addr: str, reason: str, untrusted: bool = False) -> None:
+    def on_failed(self, addr: str, reason: str, untrusted: bool = False) -> None:
         """Note that a request failed. An empty ``reason`` means the same one as before.
         ``untrusted`` means that one end does not trust the other's certificate."""
         if self._since is None:
@@ -53,7 +52,7 @@ class Outage:
             self._problems[addr] = (reason or LOST, untrusted)
         self._last = addr
 
-    def due(self, now: float) -> SessionMissing | None:
+    def warning_due(self, now: float) -> SessionMissing | None:
         """Return the warning to give now; None if there is none."""
         if self._since is None or now < self._warn_at or not self._last:
             return None

@@ -75,9 +75,9 @@ def after_step(status: TaskStatus, step: Step) -> TaskStatus:
     return replace(status, state=step.to, message=step.message, err="")
 
 
-def exit_error(how: Exited) -> str:
+def exit_error(exited: Exited) -> str:
     """Return Swarm's error text for a task that ended with an error."""
-    return f"task: non-zero exit ({how.code})" + (f": {how.reason}" if how.reason else "")
+    return f"task: non-zero exit ({exited.code})" + (f": {exited.reason}" if exited.reason else "")
 
 
 def after_operation(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
@@ -100,12 +100,12 @@ def after_operation(status: TaskStatus, step: Step, result: Started | Exited | N
     return after_step(status, step)
 
 
-def unhealthy(status: TaskStatus) -> TaskStatus:
+def mark_unhealthy(status: TaskStatus) -> TaskStatus:
     """Return the status of a running task that failed its health check: it gets no more traffic."""
     return replace(status, message=UNHEALTHY)
 
 
-def interrupted(status: TaskStatus) -> TaskStatus:
+def mark_interrupted(status: TaskStatus) -> TaskStatus:
     """Return the status to save for a starting or running task whose node shuts down."""
     return replace(status, message=INTERRUPTED)
 
@@ -129,7 +129,7 @@ def with_progress(status: TaskStatus, message: str) -> TaskStatus:
 
 def with_temporary_error(status: TaskStatus, error: SwarmError) -> TaskStatus:
     """Return the status of a task whose step did not work yet; the next step clears the reason."""
-    return replace(status, err=sentence(error))
+    return replace(status, err=format_error(error))
 
 
 def after_stop(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
@@ -148,6 +148,6 @@ def after_failure(status: TaskStatus, err: str, exit_code: int = 0, note: str = 
     return replace(status, state=state, message=message, err=err, exit_code=code)
 
 
-def sentence(error: SwarmError) -> str:
+def format_error(error: SwarmError) -> str:
     """Format an error for the ``err`` of a task."""
     return str(error) or type(error).__name__

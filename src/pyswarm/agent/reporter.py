@@ -18,11 +18,12 @@ from pyswarm.model.objects import TaskStatus
 from pyswarm.model.session import ReportStatus
 from pyswarm.model.states import TaskState
 
-REPORT_TASKS_MAX = 1024  # the most statuses in one report, as in Swarm; about 100 KiB
+REPORT_TASKS_MAX = 1024  # the maximum statuses in one report, as in Swarm; about 100 KiB
 RESEND_SECONDS = 5.0  # seconds to wait for the answer to a report, as in Swarm
-PASSING = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING)
-"""Transient states, which the next state follows by itself."""
-PASSING_SECONDS = 0.1  # how long these wait for the next one; in Swarm all statuses wait as long
+TRANSIENT_STATES = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING)
+"""Transient states, from which a task advances by itself."""
+# How long a transient state waits for the next; Swarm delays all statuses by this.
+TRANSIENT_DELAY_SECONDS = 0.1
 
 
 class Reporter:
@@ -37,12 +38,12 @@ class Reporter:
         self._in_flight: ReportStatus | None = None
         self._sequence = 0
         self.due_at: float | None = None
-        """When there is a report to send, or to send again, if nothing happens before."""
+        """The time at which a report must next be sent or resent."""
 
     def add(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None:
-        """Report a new status, unless it is lower than the last. None if the task is no longer
-        assigned to this node, so that nothing more is reported. ``is_brief`` marks a status as
-        transient whatever its state."""
+        """Report a new status, unless it is lower than the last one. A status of None means that
+        the task is no longer assigned to this node, so that nothing more is reported. ``is_brief``
+        marks a status as transient whatever its state."""
         if status is None:
             self._latest.pop(task_id, None)
             self._waiting.pop(task_id, None)
@@ -53,7 +54,7 @@ class Reporter:
             return
         self._latest[task_id] = status
         self._waiting[task_id] = status
-        if is_brief or status.state in PASSING:
+        if is_brief or status.state in TRANSIENT_STATES:
             self._urgent.pop(task_id, None)
         else:
             self._urgent[task_id] = None
@@ -66,12 +67,12 @@ class Reporter:
         self._latest = dict(self._waiting)
         self._urgent = dict.fromkeys(self._waiting)
 
-    def recorded(self, sequence: int) -> None:
+    def on_recorded(self, sequence: int) -> None:
         if self._in_flight is not None and self._in_flight.sequence == sequence:
             self._in_flight = None
             self.due_at = None
 
-    def next(self, now: float, session_id: str) -> ReportStatus | None:
+    def next_report(self, now: float, session_id: str) -> ReportStatus | None:
         """Return the report to send now, new or unanswered; None if there is none."""
         is_due = self.due_at is not None and now >= self.due_at
         if self._in_flight is not None:
@@ -82,7 +83,7 @@ class Reporter:
             return None
         elif not (self._urgent or is_due):
             if self.due_at is None:
-                self.due_at = now + PASSING_SECONDS
+                self.due_at = now + TRANSIENT_DELAY_SECONDS
             return None
         else:
             ids = list(self._waiting)[:REPORT_TASKS_MAX]

@@ -43,7 +43,7 @@ from pyswarm.model.session import (
 
 BACKOFF_FIRST_SECONDS = 0.1
 BACKOFF_MAX_SECONDS = 8.0
-"""Both are Swarm's. The wait between two rounds is also at most one period."""
+"""Both back-off limits are Swarm's. The wait between two rounds is also at most one period."""
 ANSWER_SECONDS = 5.0  # timeout for a manager's answer to a session request or a call, as in Swarm
 PERIOD_SECONDS = 5.0  # the assumed period until a leader announces one: Swarm's default
 PERIOD_MIN_SECONDS = 0.1
@@ -82,11 +82,12 @@ class Session:
         self.reason: str = ""
         self.outage: Outage = Outage()
         self._rng = rng
-        self._waits = 0  # rounds without success since the last session
+        self._failed_rounds = 0  # rounds without success since the last session
         self._period = PERIOD_SECONDS
         self._tried: dict[str, None] = {}
         self._requested: dict[str, None] = {}
-        self._repeats = False  # the leader had an outdated description, which was sent again
+        # The leader had an outdated description, which was sent again.
+        self._has_resent_description = False
         self._leader_known = ""
         self._deadline: float | None = None
         self._heartbeat_at: float | None = None
@@ -117,7 +118,7 @@ class Session:
 
     # -- events
 
-    def managers_known(self, now: float, message: ManagersKnown) -> list[Effect]:
+    def on_managers_known(self, now: float, message: ManagersKnown) -> list[Effect]:
         """Add managers. If there is a new leader, request a session from it at once."""
         self.remotes.add(message.managers)
         changed = message.leader_addr not in ("", self._leader_known)
@@ -135,7 +136,7 @@ class Session:
         self.description = description
         return self.reopen(now, "the node's description changed")
 
-    def due(self, now: float) -> list[Effect]:
+    def on_tick(self, now: float) -> list[Effect]:
         """Act on the timeouts and deadlines that have passed."""
         if self._answer_deadline is not None and now >= self._answer_deadline:
             opening = self.phase is Phase.OPENING
@@ -150,7 +151,9 @@ class Session:
             return self.send_heartbeat(now)
         return []
 
-    def opened(self, now: float, message: SessionOpened, manager: ManagerAddress) -> list[Effect]:
+    def on_opened(
+        self, now: float, message: SessionOpened, manager: ManagerAddress
+    ) -> list[Effect]:
         """Begin a session that the leader opened, with a heartbeat."""
         if self.phase not in (Phase.OPENING, Phase.WAITING):
             return []
@@ -163,7 +166,7 @@ class Session:
         was_missed = self.outage.warning is not None
         self.outage.reset()
         self._period = max(PERIOD_MIN_SECONDS, message.period)
-        self._waits, self._behind = 0, False
+        self._failed_rounds, self._behind = 0, False
         self._assigned, self._changes, self._parts = None, 0, []
         self._requested = {}
         self._deadline = now + ANSWER_SECONDS
@@ -173,12 +176,14 @@ class Session:
         # another.
         reported = message.node.description
         is_known = reported is None or reported == introduced(self.description)
-        self._repeats = not (is_known or self._repeats)
-        if self._repeats:
+        self._has_resent_description = not (is_known or self._has_resent_description)
+        if self._has_resent_description:
             return found + self.reopen(now, "the leader has another description of this node")
         return found + self.send_heartbeat(now)
 
-    def refused(self, now: float, message: SessionRefused, manager: ManagerAddress) -> list[Effect]:
+    def on_refused(
+        self, now: float, message: SessionRefused, manager: ManagerAddress
+    ) -> list[Effect]:
         """Handle a refusal or the end of the session: ask the leader if named, or the next."""
         if self.phase is Phase.IDLE or (self.is_open and message.session_id != self.id):
             return []
@@ -188,11 +193,11 @@ class Session:
         if message.leader_addr and message.leader_addr not in self._tried:
             return self._request_session(now, self.remotes.get(message.leader_addr))
         if self.manager is None or manager.addr != self.manager.addr:
-            self.outage.failed(manager.addr, message.message)
+            self.outage.on_failed(manager.addr, message.message)
             return []  # late: another manager has been asked meanwhile
         return self._fail(now, message.message)
 
-    def answered(self, now: float, message: HeartbeatAnswer) -> list[Effect]:
+    def on_heartbeat_answer(self, now: float, message: HeartbeatAnswer) -> list[Effect]:
         """Handle the answer to a heartbeat, which has the leader's counts of messages sent."""
         if not self.is_open or message.session_id != self.id:
             return []
@@ -230,7 +235,7 @@ class Session:
             return False
         return self._assigned is None or message.sequence > self._assigned + 1
 
-    def assigned(self, message: Assignments) -> Assignments | None:
+    def on_assignments(self, message: Assignments) -> Assignments | None:
         """Take accepted assignments; return them once they are complete, None after a part."""
         self._assigned = message.sequence
         self._behind = False
@@ -248,9 +253,9 @@ class Session:
         self.reason = reason
         return self._begin_round(now, self.manager.addr)
 
-    def lost(self, now: float, loss: SessionLost) -> list[Effect]:
+    def on_connection_lost(self, now: float, loss: SessionLost) -> list[Effect]:
         """Handle a broken connection to a manager."""
-        self.outage.failed(loss.addr, loss.reason, loss.untrusted)
+        self.outage.on_failed(loss.addr, loss.reason, loss.untrusted)
         if self.manager is None or self.manager.addr != loss.addr:
             return []
         return self._try_next(now, loss.reason or LOST)
@@ -259,7 +264,7 @@ class Session:
         """End the session without a message; the leader notices the missing heartbeats."""
         self.phase, self.manager = Phase.IDLE, None
         self._deadline = self._heartbeat_at = self._answer_deadline = None
-        self._requested, self._repeats = {}, False
+        self._requested, self._has_resent_description = {}, False
         self.outage.reset()
 
     # -- internals
@@ -275,7 +280,7 @@ class Session:
 
     def _request_session(self, now: float, manager: ManagerAddress) -> list[Effect]:
         self._tried[manager.addr] = self._requested[manager.addr] = None
-        self.outage.asked(now, manager.addr)
+        self.outage.on_requested(now, manager.addr)
         self.phase, self.manager = Phase.OPENING, manager
         self._deadline = self._heartbeat_at = None
         share = ROUND_PERIODS * self._period / max(len(self.remotes), len(self._tried))
@@ -285,7 +290,7 @@ class Session:
     def _fail(self, now: float, reason: str) -> list[Effect]:
         """Record a manager's failure to open or keep a session, and continue."""
         if self.manager is not None:
-            self.outage.failed(self.manager.addr, reason)
+            self.outage.on_failed(self.manager.addr, reason)
         return self._try_next(now, reason)
 
     def _try_next(self, now: float, reason: str) -> list[Effect]:
@@ -298,8 +303,8 @@ class Session:
         return self._wait(now) if following is None else self._request_session(now, following)
 
     def _wait(self, now: float) -> list[Effect]:
-        longest = backoff(BACKOFF_FIRST_SECONDS, BACKOFF_MAX_SECONDS, self._waits)
-        self._waits += 1
+        longest = backoff(BACKOFF_FIRST_SECONDS, BACKOFF_MAX_SECONDS, self._failed_rounds)
+        self._failed_rounds += 1
         self.phase, self.manager = Phase.WAITING, None
         self._deadline = now + self._rng.random() * min(longest, self._period)
         self._heartbeat_at = self._answer_deadline = None

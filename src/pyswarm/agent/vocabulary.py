@@ -65,8 +65,8 @@ class ManagersKnown:
 
 @attrs.frozen
 class SessionLost:
-    """The connection to a manager broke, or could not be made. ``untrusted``: because one end does
-    not trust the other's certificate."""
+    """The connection to a manager broke, or could not be opened. ``untrusted`` means that one end
+    does not trust the other's certificate."""
 
     addr: str
     reason: str = ""
@@ -169,7 +169,7 @@ class ToManager(Effect):
 
 @attrs.frozen
 class Perform(Effect):
-    """Carry out ``operation`` with the executor; the answer is :class:`OperationDone`.
+    """Run ``operation`` with the executor; the answer is :class:`OperationDone`.
 
     A later operation on a task replaces an earlier one: SHUTDOWN cancels PREPARE and START,
     TERMINATE also SHUTDOWN, and REMOVE everything. Only PREPARE has ``files``.
@@ -192,15 +192,17 @@ class SaveTask(Effect):
 
 @attrs.frozen
 class TrafficChanged(Effect):
-    """The leader sent what this node must know to forward connections to published ports."""
+    """The leader sent the routing state that this node needs to forward connections to published
+    ports."""
 
     news: Traffic
 
 
 @attrs.frozen
 class NetworksChanged(Effect):
-    """The leader sent what this node must know of its tasks' networks: all of them (``full``), or
-    those that changed. ``is_told`` is False if the leader's version sends no networks."""
+    """The leader sent the state of the networks of this node's tasks: all networks if ``full`` is
+    set, and otherwise those that changed. ``is_told`` is False if the leader's version sends no
+    networks."""
 
     news: tuple[NetworkNews, ...] = ()
     full: bool = False

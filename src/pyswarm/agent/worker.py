@@ -27,11 +27,11 @@ from pyswarm.agent.progress import (
     after_operation,
     after_step,
     after_stop,
-    interrupted,
+    format_error,
     is_interrupted,
+    mark_interrupted,
+    mark_unhealthy,
     next_step,
-    sentence,
-    unhealthy,
     with_progress,
     with_temporary_error,
 )
@@ -57,7 +57,7 @@ RETRY_SECONDS = 1.0  # delay after a temporary failure of the executor, as in Sw
 FILES_TIMEOUT_SECONDS = 20.0
 """How long a resumed task waits for a session to send its secrets again."""
 
-PROGRESSING = (Operation.PREPARE, Operation.START)
+LONG_OPERATIONS = (Operation.PREPARE, Operation.START)
 """Operations that can take long, and so report their progress."""
 
 
@@ -69,21 +69,24 @@ class Report(Protocol):
 
 @attrs.define(eq=False)
 class LocalTask:
-    """One task. ``doing`` is the operation in flight; ``retry_at`` is when the next one is due.
+    """The local state of one task. ``operation`` is the operation in flight, and ``retry_at`` is
+    the time at which the next one is due.
 
-    ``prepared``: the executor has prepared it since the node started. ``failing``: a request to
-    stop has failed, so it is ended by force. ``successor``: a task with the same id that was
-    assigned again while this one was being removed. ``unprepared``: the node restarted before it
-    had started the task, so the start needs a new preparation.
+    - ``prepared``: the executor has prepared the task since the node started.
+    - ``stop_failed``: a request to stop has failed, so the task is ended by force.
+    - ``successor``: a task with the same id that was assigned again while this one was being
+      removed.
+    - ``unprepared``: the node restarted before it had started the task, so the task must be
+      prepared again.
     """
 
     task: Task
     status: TaskStatus
     resumed: bool = False
     prepared: bool = False
-    doing: Operation | None = None
+    operation: Operation | None = None
     retry_at: float | None = None
-    failing: bool = False
+    stop_failed: bool = False
     removing: bool = False
     unprepared: bool = False
     successor: Task | None = None
@@ -98,15 +101,15 @@ class Worker:
         self.description = description
         self.dependencies: Dependencies = Dependencies()
         self._report = report
-        self._works = {
+        self._tasks = {
             id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
         }
-        self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._works]
+        self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._tasks]
         self._by_service: dict[str, dict[str, LocalTask]] = {}
-        for id, work in self._works.items():
-            self._by_service.setdefault(work.task.service_id, {})[id] = work
-            work.retry_at = 0.0
-            report(id, work.status)
+        for id, local in self._tasks.items():
+            self._by_service.setdefault(local.task.service_id, {})[id] = local
+            local.retry_at = 0.0
+            report(id, local.status)
         self._stopping = False
         self._unfinished = 0
         self._sessions = 0
@@ -115,20 +118,20 @@ class Worker:
 
     def statuses(self) -> list[tuple[str, TaskStatus]]:
         """Return the assigned tasks, as (id, status)."""
-        return [(id, w.status) for id, w in self._works.items() if not w.removing]
+        return [(id, w.status) for id, w in self._tasks.items() if not w.removing]
 
     def states_of(self, service_id: str) -> Iterator[TaskState]:
         """Yield the states of a service's assigned tasks, newest first."""
         works = self._by_service.get(service_id, {})
-        return (work.status.state for work in reversed(works.values()) if not work.removing)
+        return (local.status.state for local in reversed(works.values()) if not local.removing)
 
     def task(self, task_id: str) -> Task | None:
-        work = self._works.get(task_id)
-        return None if work is None or work.removing else work.task
+        local = self._tasks.get(task_id)
+        return None if local is None or local.removing else local.task
 
     def status(self, task_id: str) -> TaskStatus | None:
-        work = self._works.get(task_id)
-        return None if work is None or work.removing else work.status
+        local = self._tasks.get(task_id)
+        return None if local is None or local.removing else local.status
 
     @property
     def is_stopped(self) -> bool:
@@ -138,8 +141,8 @@ class Worker:
     def wake_at(self) -> float | None:
         while self._retries:
             due, id = self._retries[0]
-            work = self._works.get(id)
-            if work is not None and work.retry_at == due:
+            local = self._tasks.get(id)
+            if local is not None and local.retry_at == due:
                 return due
             heapq.heappop(self._retries)
         return None
@@ -154,73 +157,74 @@ class Worker:
         gone = list(message.removed_tasks)
         if message.full:
             here = {task.id: task for task in message.tasks}
-            gone = [id for id in self._works if id not in here]
+            gone = [id for id in self._tasks if id not in here]
         for id in gone:
             self._remove(id, out)
         for task in message.tasks:
-            self._take(now, task, out)
+            self._assign_task(now, task, out)
         if message.full:
             self._resume_with_files(now, out)
         return out
 
-    def due(self, now: float) -> list[Effect]:
+    def on_tick(self, now: float) -> list[Effect]:
         """Continue the tasks whose delay has passed."""
         out: list[Effect] = []
         while (at := self.wake_at()) is not None and at <= now:
-            work = self._works[heapq.heappop(self._retries)[1]]
-            work.retry_at = None
-            if work.removing:
-                self._perform(work, Operation.REMOVE, out)
+            local = self._tasks[heapq.heappop(self._retries)[1]]
+            local.retry_at = None
+            if local.removing:
+                self._perform(local, Operation.REMOVE, out)
             else:
-                self._proceed(now, work, out)
+                self._proceed(now, local, out)
         return out
 
-    def done(self, now: float, answer: OperationDone) -> list[Effect]:
-        """Handle an executor's result. That of a superseded operation only gives the exit code."""
+    def on_operation_done(self, now: float, answer: OperationDone) -> list[Effect]:
+        """Handle an executor's result. The result of a superseded operation contributes only its
+        exit code."""
         out: list[Effect] = []
-        work = self._works.get(answer.task_id)
-        if work is None:
+        local = self._tasks.get(answer.task_id)
+        if local is None:
             return out
-        if work.doing is not answer.operation:
-            self._note_exit(work, answer, out)
+        if local.operation is not answer.operation:
+            self._note_exit(local, answer, out)
             return out
-        work.doing = None
+        local.operation = None
         if self._stopping:
             self._unfinished -= 1
-        elif work.removing:
-            self._removed(now, work, answer, out)
+        elif local.removing:
+            self._on_removed(now, local, answer, out)
         elif answer.error is None:
-            self._advance(now, work, answer, out)
+            self._advance(now, local, answer, out)
         else:
-            self._failed(now, work, answer.operation, answer.error, out)
+            self._on_failed(now, local, answer.operation, answer.error, out)
         return out
 
-    def unhealthy(self, task_id: str) -> list[Effect]:
+    def on_unhealthy(self, task_id: str) -> list[Effect]:
         """Report that a running task failed its health check, before it has ended."""
         out: list[Effect] = []
-        work = self._works.get(task_id)
-        if work is not None and not work.removing and work.status.state is TaskState.RUNNING:
-            before, work.status = work.status, unhealthy(work.status)
-            self._settle(work, before, out)
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+            before, local.status = local.status, mark_unhealthy(local.status)
+            self._save_and_report(local, before, out)
         return out
 
     def progress(self, task_id: str, message: str) -> None:
         """Report the progress of a task's preparation or start. It is not saved: it would soon be
         wrong."""
-        work = self._works.get(task_id)
-        if work is not None and not work.removing and work.doing in PROGRESSING:
-            work.status = with_progress(work.status, message)
-            self._report(task_id, work.status)
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.operation in LONG_OPERATIONS:
+            local.status = with_progress(local.status, message)
+            self._report(task_id, local.status)
 
-    def listens(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
+    def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
         """Report the ports at which a running task listens, beside those that it publishes."""
         out: list[Effect] = []
-        work = self._works.get(task_id)
-        if work is not None and not work.removing and work.status.state is TaskState.RUNNING:
-            before = work.status
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+            before = local.status
             published = [one for one in before.ports if one.published_port]
-            work.status = attrs.evolve(before, ports=(*published, *ports))
-            self._settle(work, before, out)
+            local.status = attrs.evolve(before, ports=(*published, *ports))
+            self._save_and_report(local, before, out)
         return out
 
     def stop(self, now: float, *, keep_tasks: bool = False) -> list[Effect]:
@@ -230,221 +234,223 @@ class Worker:
         if self._stopping:
             return out
         self._stopping = True
-        for work in self._works.values():
-            work.retry_at = None
-            live = work.status.state in (TaskState.STARTING, TaskState.RUNNING)
-            leaving = work.doing in (Operation.SHUTDOWN, Operation.TERMINATE, Operation.REMOVE)
+        for local in self._tasks.values():
+            local.retry_at = None
+            live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
+            leaving = local.operation in (Operation.SHUTDOWN, Operation.TERMINATE, Operation.REMOVE)
             if not leaving and keep_tasks:
-                work.doing = None  # the next node repeats the operation
-            elif not leaving and (live or work.doing is not None):
-                if live and work.task.spec.attachment is None:
-                    work.status = interrupted(work.status)
-                    out.append(SaveTask(work.task.id, work.task, work.status))
-                self._perform(work, Operation.SHUTDOWN, out)
-            self._unfinished += work.doing is not None
+                local.operation = None  # the next node repeats the operation
+            elif not leaving and (live or local.operation is not None):
+                if live and local.task.spec.attachment is None:
+                    local.status = mark_interrupted(local.status)
+                    out.append(SaveTask(local.task.id, local.task, local.status))
+                self._perform(local, Operation.SHUTDOWN, out)
+            self._unfinished += local.operation is not None
         return out
 
     # -- one task
 
-    def _take(self, now: float, task: Task, out: list[Effect]) -> None:
-        work = self._works.get(task.id)
-        if work is None:
+    def _assign_task(self, now: float, task: Task, out: list[Effect]) -> None:
+        local = self._tasks.get(task.id)
+        if local is None:
             # `at` was the time of the assignment; the leader stamps what this node reports.
             status = attrs.evolve(task.status, at=0.0)
-            work = LocalTask(task, status, resumed=task.state > TaskState.ASSIGNED)
-            self._works[task.id] = work
-            self._by_service.setdefault(task.service_id, {})[task.id] = work
-        elif work.removing:
-            work.successor = task
+            local = LocalTask(task, status, resumed=task.state > TaskState.ASSIGNED)
+            self._tasks[task.id] = local
+            self._by_service.setdefault(task.service_id, {})[task.id] = local
+        elif local.removing:
+            local.successor = task
             return
-        elif task.desired_state <= work.task.desired_state:
+        elif task.desired_state <= local.task.desired_state:
             return
         else:
-            work.task = task
-        before = work.status
-        self._proceed(now, work, out)
-        if work.status is before:
+            local.task = task
+        before = local.status
+        self._proceed(now, local, out)
+        if local.status is before:
             out.append(SaveTask(task.id, task, before))
 
-    def _proceed(self, now: float, work: LocalTask, out: list[Effect]) -> None:
+    def _proceed(self, now: float, local: LocalTask, out: list[Effect]) -> None:
         """Take all steps that need no executor, then request the next operation."""
-        if self._stopping or work.removing:
+        if self._stopping or local.removing:
             return
-        before, task = work.status, work.task
+        before, task = local.status, local.task
         # The node may have been killed before an interrupted task had ended, so stop it again.
         desired = TaskState.SHUTDOWN if is_interrupted(before) else task.desired_state
-        while (step := next_step(work.status.state, desired)) is not None:
+        while (step := next_step(local.status.state, desired)) is not None:
             if step.operation is None:
-                if self._must_prepare_again(work):
-                    self._request(now, work, Operation.PREPARE, out)
+                if self._must_prepare_again(local):
+                    self._request(now, local, Operation.PREPARE, out)
                     break
-                work.status = after_step(work.status, step)
-            elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(work):
-                work.status = after_step(work.status, step)
+                local.status = after_step(local.status, step)
+            elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(local):
+                local.status = after_step(local.status, step)
             else:
-                again = work.unprepared and not work.prepared and step.operation is Operation.START
-                self._request(now, work, Operation.PREPARE if again else step.operation, out)
+                again = (
+                    local.unprepared and not local.prepared and step.operation is Operation.START
+                )
+                self._request(now, local, Operation.PREPARE if again else step.operation, out)
                 break
-        self._settle(work, before, out)
+        self._save_and_report(local, before, out)
 
-    def _must_prepare_again(self, work: LocalTask) -> bool:
-        return work.resumed and not work.prepared and work.status.state is TaskState.READY
+    def _must_prepare_again(self, local: LocalTask) -> bool:
+        return local.resumed and not local.prepared and local.status.state is TaskState.READY
 
     @staticmethod
-    def _known_to_executor(work: LocalTask) -> bool:
+    def _known_to_executor(local: LocalTask) -> bool:
         """Return whether the executor may have something of this task to stop."""
-        return work.doing is not None or work.status.state >= TaskState.PREPARING
+        return local.operation is not None or local.status.state >= TaskState.PREPARING
 
     def _request(
-        self, now: float, work: LocalTask, operation: Operation, out: list[Effect]
+        self, now: float, local: LocalTask, operation: Operation, out: list[Effect]
     ) -> None:
         """Request ``operation``, unless it or a more forceful one is in progress or scheduled."""
         if operation is Operation.SHUTDOWN:
-            if work.doing in (Operation.SHUTDOWN, Operation.TERMINATE):
+            if local.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
                 return
-            if work.failing:
+            if local.stop_failed:
                 operation = Operation.TERMINATE
-        elif work.doing is not None:
+        elif local.operation is not None:
             return
-        if work.retry_at is not None and operation is not Operation.SHUTDOWN:
+        if local.retry_at is not None and operation is not Operation.SHUTDOWN:
             return
-        work.retry_at = None
+        local.retry_at = None
         files: tuple[FileSource, ...] = ()
         if operation is Operation.PREPARE:
             try:
-                files = self.dependencies.files_of(work.task)
+                files = self.dependencies.files_of(local.task)
             except TaskRejected as error:
-                if work.resumed and not self._sessions:
-                    self._retry_after(now, work, FILES_TIMEOUT_SECONDS)
+                if local.resumed and not self._sessions:
+                    self._retry_after(now, local, FILES_TIMEOUT_SECONDS)
                 else:
-                    self._set_failed(work, error)
+                    self._set_failed(local, error)
                 return
-        self._perform(work, operation, out, files)
+        self._perform(local, operation, out, files)
 
     def _perform(
         self,
-        work: LocalTask,
+        local: LocalTask,
         operation: Operation,
         out: list[Effect],
         files: tuple[FileSource, ...] = (),
     ) -> None:
-        work.doing = operation
-        out.append(Perform(work.task, operation, self.description, files))
+        local.operation = operation
+        out.append(Perform(local.task, operation, self.description, files))
 
     def _advance(
-        self, now: float, work: LocalTask, answer: OperationDone, out: list[Effect]
+        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
     ) -> None:
-        before = work.status
+        before = local.status
         step = STEPS.get(before.state)
         if answer.operation is Operation.PREPARE:
-            work.prepared = True
+            local.prepared = True
         if answer.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
-            work.failing = False
-            if is_interrupted(before) and work.task.desired_state < TaskState.SHUTDOWN:
-                work.status = after_interruption(before)
+            local.stop_failed = False
+            if is_interrupted(before) and local.task.desired_state < TaskState.SHUTDOWN:
+                local.status = after_interruption(before)
             elif (step := next_step(before.state, TaskState.SHUTDOWN)) is not None:
-                work.status = after_stop(before, step, answer.result)
+                local.status = after_stop(before, step, answer.result)
         elif step is not None and step.operation is answer.operation:
-            work.status = after_operation(before, step, answer.result)
-        self._settle(work, before, out)
-        self._proceed(now, work, out)
+            local.status = after_operation(before, step, answer.result)
+        self._save_and_report(local, before, out)
+        self._proceed(now, local, out)
 
-    def _failed(
+    def _on_failed(
         self,
         now: float,
-        work: LocalTask,
+        local: LocalTask,
         operation: Operation,
         error: SwarmError,
         out: list[Effect],
     ) -> None:
-        before = work.status
+        before = local.status
         if operation in (Operation.SHUTDOWN, Operation.TERMINATE):
             if isinstance(error, TaskGone):
-                self._advance(now, work, OperationDone(work.task.id, operation), out)
+                self._advance(now, local, OperationDone(local.task.id, operation), out)
             else:
                 # The task may still run, so it must not be reported as stopped: end it by force,
                 # and repeat that until it works.
-                work.failing = True
-                self._retry_after(now, work, RETRY_SECONDS)
+                local.stop_failed = True
+                self._retry_after(now, local, RETRY_SECONDS)
             return
         if isinstance(error, TemporaryFailure):
-            self._retry_after(now, work, RETRY_SECONDS)
+            self._retry_after(now, local, RETRY_SECONDS)
             if operation is not Operation.WAIT:  # a task that runs has no error
-                work.status = with_temporary_error(before, error)
-                self._report(work.task.id, work.status)
+                local.status = with_temporary_error(before, error)
+                self._report(local.task.id, local.status)
             return
         never_ran = isinstance(error, TaskGone) and error.details.get("started") is False
-        if never_ran and operation is Operation.START and work.resumed and not work.prepared:
-            work.unprepared = True
-            self._proceed(now, work, out)
+        if never_ran and operation is Operation.START and local.resumed and not local.prepared:
+            local.unprepared = True
+            self._proceed(now, local, out)
             return
-        self._set_failed(work, error)
-        self._settle(work, before, out)
+        self._set_failed(local, error)
+        self._save_and_report(local, before, out)
 
-    def _note_exit(self, work: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
+    def _note_exit(self, local: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
         """Add the exit code to the status of a task that was asked to stop and has ended."""
-        is_reported = work.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
-        if isinstance(answer.result, Exited) and is_reported and not work.removing:
-            before = work.status
-            work.status = attrs.evolve(before, exit_code=answer.result.code)
-            if before.state is TaskState.SHUTDOWN and work.status != before:
-                self._settle(work, before, out)
+        is_reported = local.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
+        if isinstance(answer.result, Exited) and is_reported and not local.removing:
+            before = local.status
+            local.status = attrs.evolve(before, exit_code=answer.result.code)
+            if before.state is TaskState.SHUTDOWN and local.status != before:
+                self._save_and_report(local, before, out)
 
-    def _set_failed(self, work: LocalTask, error: SwarmError) -> None:
-        gone = work.resumed and isinstance(error, TaskGone)
+    def _set_failed(self, local: LocalTask, error: SwarmError) -> None:
+        gone = local.resumed and isinstance(error, TaskGone)
         code, note = (error.exit_code, error.note) if isinstance(error, TaskFailed) else (0, "")
-        work.status = after_failure(
-            work.status, NODE_RESTARTED if gone else sentence(error), code, note
+        local.status = after_failure(
+            local.status, NODE_RESTARTED if gone else format_error(error), code, note
         )
 
-    def _retry_after(self, now: float, work: LocalTask, seconds: float) -> None:
-        work.retry_at = now + seconds
-        heapq.heappush(self._retries, (work.retry_at, work.task.id))
+    def _retry_after(self, now: float, local: LocalTask, seconds: float) -> None:
+        local.retry_at = now + seconds
+        heapq.heappush(self._retries, (local.retry_at, local.task.id))
 
     def _resume_with_files(self, now: float, out: list[Effect]) -> None:
         """Continue resumed tasks whose secrets a session has sent again."""
-        for work in self._works.values():
-            waits = work.retry_at is not None and work.doing is None and work.resumed
-            is_early = work.status.state in (TaskState.PREPARING, TaskState.READY)
-            if waits and (is_early or work.unprepared):
-                work.retry_at = None
-                self._proceed(now, work, out)
+        for local in self._tasks.values():
+            waits = local.retry_at is not None and local.operation is None and local.resumed
+            is_early = local.status.state in (TaskState.PREPARING, TaskState.READY)
+            if waits and (is_early or local.unprepared):
+                local.retry_at = None
+                self._proceed(now, local, out)
 
-    def _settle(self, work: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
-        if work.status is not before:
-            assert work.status.state >= before.state
-            out.append(SaveTask(work.task.id, work.task, work.status))
-            is_running = work.status.state is TaskState.RUNNING
-            is_brief = is_running and KEEP_OUTPUT in work.task.service_labels
-            self._report(work.task.id, work.status, is_brief)
+    def _save_and_report(self, local: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
+        if local.status is not before:
+            assert local.status.state >= before.state
+            out.append(SaveTask(local.task.id, local.task, local.status))
+            is_running = local.status.state is TaskState.RUNNING
+            is_brief = is_running and KEEP_OUTPUT in local.task.service_labels
+            self._report(local.task.id, local.status, is_brief)
 
     # -- removal
 
     def _remove(self, task_id: str, out: list[Effect]) -> None:
-        work = self._works.get(task_id)
-        if work is None or work.removing:
-            if work is not None:
-                work.successor = None
+        local = self._tasks.get(task_id)
+        if local is None or local.removing:
+            if local is not None:
+                local.successor = None
             return
-        work.removing = True
-        work.retry_at = None
+        local.removing = True
+        local.retry_at = None
         self._report(task_id, None)
         # The task stays saved until its removal is done: a node that stops meanwhile removes it
         # after its restart.
-        work.task = attrs.evolve(work.task, desired_state=TaskState.REMOVE)
-        out.append(SaveTask(task_id, work.task, work.status))
-        self._perform(work, Operation.REMOVE, out)
+        local.task = attrs.evolve(local.task, desired_state=TaskState.REMOVE)
+        out.append(SaveTask(task_id, local.task, local.status))
+        self._perform(local, Operation.REMOVE, out)
 
-    def _removed(
-        self, now: float, work: LocalTask, answer: OperationDone, out: list[Effect]
+    def _on_removed(
+        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
     ) -> None:
         if isinstance(answer.error, TemporaryFailure):
-            self._retry_after(now, work, RETRY_SECONDS)
+            self._retry_after(now, local, RETRY_SECONDS)
             return
-        service_id = work.task.service_id
-        del self._works[work.task.id], self._by_service[service_id][work.task.id]
+        service_id = local.task.service_id
+        del self._tasks[local.task.id], self._by_service[service_id][local.task.id]
         if not self._by_service[service_id]:
             del self._by_service[service_id]
-        out.append(SaveTask(work.task.id, None, None))
-        if work.successor is not None:
-            self._take(now, work.successor, out)
+        out.append(SaveTask(local.task.id, None, None))
+        if local.successor is not None:
+            self._assign_task(now, local.successor, out)

@@ -25,7 +25,7 @@ from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
-from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.conditions import service_note
 from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
 from pyswarm.orchestrator.event_messages import (
@@ -326,7 +326,7 @@ def requested_pause(outcome: Outcome) -> str:
         not isinstance(outcome, Blocked)
         or outcome.tasks
         or not update
-        or not waits_for_person(update)
+        or not is_paused_for_approval(update)
     ):
         return ""
     return (

@@ -6,9 +6,9 @@ sessions.
 
 **Heartbeats.** An agent sends one in each ``period`` (5 s, ± 10 %). After three periods without
 one, its node is down. A new leader first waits twice as long for every node. Only time in which the
-leader could listen counts. If its process was busy or suspended, messages may still be unread when
-a deadline passes (and the agents on the same machine stood still too), so deadlines are extended by
-the time lost.
+leader could receive messages counts. If its process was busy or suspended, messages may still be
+unread when a deadline passes (and the agents on the same machine were paused too), so deadlines are
+extended by the time lost.
 
 **Registration** is limited: after a session, a node may open three more within eight seconds, so
 that a broken agent cannot fill the log.
@@ -48,10 +48,11 @@ from pyswarm.store import Change, Reader
 Statuses = tuple[tuple[str, TaskStatus], ...]  # reported states, as (task id, status)
 
 GRACE_PERIODS = 3  # missed periods after which a node is down
-TAKEOVER_PERIODS = 6  # the same for a new leader, which agents must find first
+# Missed periods allowed after an election, since agents must first find the new leader.
+TAKEOVER_PERIODS = 6
 LATE_TICK_S = 0.1
-"""If the leader notices a deadline later than this, it was not listening when it passed. An event
-loop that gets its processor time is late by a few milliseconds."""
+"""If the leader notices a deadline later than this, it was stalled when the deadline passed. An
+event loop that gets enough CPU time is late by only a few milliseconds."""
 PERIOD_JITTER = 0.1
 """Each answer varies the period by up to this fraction, so that agents do not synchronise (Swarm: 5
 s ± 0.5 s)."""
@@ -71,7 +72,7 @@ class ToNode:
 
 @attrs.define
 class _Attempts:
-    since: float  # when the last one was admitted. Refused attempts do not extend the wait.
+    since: float  # when the last attempt was admitted; refused ones do not extend the wait
     count: int
 
 
@@ -97,7 +98,7 @@ class Dispatcher:
         self._deadline_of: dict[str, tuple[float, float]] = {}
         """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
         self._deadlines: list[tuple[float, int, str]] = []
-        self._tie = count()
+        self._tie_breaker = count()
         self._trust = trust_of(view)
         self._traffic = TrafficTable(view)
         self._networks = NetworkTable(view)
@@ -122,7 +123,7 @@ class Dispatcher:
             self._refuse(node_id, addr, "unavailable", text)
             return False
         attempts.since = now
-        # Otherwise the old deadline could pass before the registration is settled, and the node
+        # Otherwise the old deadline could pass before the registration is committed, and the node
         # would be down with an open session.
         self._set_deadline(node_id, now + GRACE_PERIODS * self._period)
         return True
@@ -253,7 +254,7 @@ class Dispatcher:
                 self.managers_changed(view, known)
             self._traffic.note(change, view)
             self._networks.note(change, view)
-        networks = self._networks.news(view)
+        networks = self._networks.take_updates(view)
         for id in networks:
             if id in self._sessions:
                 touched[id] = self._sessions[id]
@@ -284,7 +285,7 @@ class Dispatcher:
         self._period = period
 
     def slept(self, seconds: float) -> None:
-        """Add time in which the leader's process could not listen."""
+        """Extend all deadlines by the time for which the leader's process was stalled."""
         if seconds > LATE_TICK_S:
             self._overslept_s += seconds
 
@@ -394,7 +395,7 @@ class Dispatcher:
         self.out.append(ToNode(node_id, addr, SessionRefused(session_id, code, message)))
 
     def _send_assignments(self, session: Session) -> None:
-        for message in session.sendable():
+        for message in session.take_sendable():
             self._send(session, message)
 
     def _send(self, session: Session, message: ToAgent) -> None:
@@ -407,7 +408,7 @@ class Dispatcher:
 
     def _set_deadline(self, node_id: str, deadline: float) -> None:
         self._deadline_of[node_id] = deadline, self._overslept_s
-        heapq.heappush(self._deadlines, (deadline, next(self._tie), node_id))
+        heapq.heappush(self._deadlines, (deadline, next(self._tie_breaker), node_id))
 
 
 def trust_of(view: Reader) -> Trust:

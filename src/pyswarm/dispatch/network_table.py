@@ -1,4 +1,5 @@
-"""The network state that a node needs for its tasks: the services and addresses on each network.
+"""Computes the network state that a node needs for its tasks: the services and addresses on each
+network.
 
 All of it is derived from the store. :class:`NetworkTable` remembers only which nodes are on which
 network, and what changed since the last update. A node is only sent its own networks, so the cost
@@ -44,7 +45,7 @@ HOST_NAME = re.compile(r"(?!localhost$)[\w.-]{1,253}", re.ASCII | re.IGNORECASE)
 CONTAINER_ID_DIGITS, SHORT_ID_DIGITS = 64, 12
 
 
-def place_of(node: Node | None, view: Reader) -> Place:
+def tunnel_endpoint(node: Node | None, view: Reader) -> Place:
     """Return where a node receives the traffic of networks; the host is "" if it has no overlay
     networking."""
     if node is None or node.description is None:
@@ -67,7 +68,7 @@ def service_on(network_id: str, service: Service | None) -> NetworkService | Non
         return None
     endpoint = service.endpoint
     vips = endpoint.virtual_ips if endpoint is not None else ()
-    addresses = [plain(one.address) for one in vips if one.network_id == network_id]
+    addresses = [without_prefix(one.address) for one in vips if one.network_id == network_id]
     aliases = tuple(dict.fromkeys([name for one in configs for name in one.aliases]))
     ports = endpoint.ports if endpoint is not None else ()
     return NetworkService(service.id, service.spec.name, "".join(addresses[:1]), aliases, ports)
@@ -81,15 +82,15 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
         if one.network_id == network_id and one.addresses:
             node = view.node(task.node_id)
             ports = tuple([port for port in task.port_status if not port.published_port])
-            host, vxlan_port = place_of(node, view)
+            host, vxlan_port = tunnel_endpoint(node, view)
             return NetworkMember(
                 task.id,
                 task.node_id,
                 host,
-                tuple(map(plain, one.addresses)),
+                tuple(map(without_prefix, one.addresses)),
                 task.name,
                 task.service_id,
-                (*one.aliases, *own_names(task, node)) if task.takes_traffic else one.aliases,
+                (*one.aliases, *task_host_names(task, node)) if task.takes_traffic else one.aliases,
                 task.takes_traffic,
                 ports,
                 traffic_addr(node) if ports and node is not None else "",
@@ -98,7 +99,7 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
     return None
 
 
-def own_names(task: Task, node: Node | None) -> list[str]:
+def task_host_names(task: Task, node: Node | None) -> list[str]:
     """Return a task's host name, and the short id of its container, which is the default one."""
     names = [task.container_id[:SHORT_ID_DIGITS]] * (len(task.container_id) == CONTAINER_ID_DIGITS)
     hostname = task.spec.container.hostname if task.spec.container is not None else ""
@@ -112,8 +113,8 @@ def node_on(network_id: str, node: Node | None, view: Reader) -> NetworkMember |
     """Return a node's load balancer as a member of this network."""
     for one in node.attachments if node is not None else ():
         if node is not None and one.network_id == network_id:
-            host, port = place_of(node, view)
-            addresses = tuple(map(plain, one.addresses))
+            host, port = tunnel_endpoint(node, view)
+            addresses = tuple(map(without_prefix, one.addresses))
             found = NetworkMember(node.id, node.id, host, addresses, node.hostname, vxlan_port=port)
             network = view.network(network_id)
             if host and node.description and network is not None and network.is_encrypted:
@@ -131,7 +132,7 @@ def secret_of(network: Network | None, view: Reader) -> bytes:
     return hmac.digest(view.swarm.sealing_keys[-1].key, b"encrypted networks " + number, "sha256")
 
 
-def plain(address: str) -> str:
+def without_prefix(address: str) -> str:
     """Return an address without its prefix length."""
     return address.partition("/")[0]
 
@@ -145,11 +146,11 @@ class NetworkTable:
         self._changed: dict[str, dict[Key, None]] = {}
         self._moved: dict[str, dict[str, None]] = {}
         """Node → the networks that it joined or left."""
-        self._whole: dict[str, NetworkNews] = {}
+        self._full_states: dict[str, NetworkNews] = {}
         """Network → its full state, cached until it changes, because a new leader sends it to every
         node."""
         for node in view.nodes():
-            self._follow(None, node, view)
+            self._on_node_changed(None, node, view)
         self._changed.clear()
         self._moved.clear()
 
@@ -167,15 +168,15 @@ class NetworkTable:
                 if id in self._nodes and service_on(id, old) != service_on(id, new):
                     self._note(id, "service", change.id)
         elif change.kind == "node":
-            self._follow(old, new, view)
+            self._on_node_changed(old, new, view)
         elif change.kind == "swarm":
-            self._whole.clear()
+            self._full_states.clear()
             if old and old.network_key_clock != new.network_key_clock:
                 for id in self._nodes:
                     if secret_of(view.network(id), view):
                         self._note(id, "network", id)
 
-    def news(self, view: Reader) -> dict[str, tuple[NetworkNews, ...]]:
+    def take_updates(self, view: Reader) -> dict[str, tuple[NetworkNews, ...]]:
         """Return the update for each node, with the changes since the last call."""
         if not (self._changed or self._moved):
             return {}
@@ -185,7 +186,7 @@ class NetworkTable:
         for node_id, networks in moved.items():
             for id in networks:
                 is_there = node_id in self._nodes.get(id, {})
-                update = self.all_of(id, view) if is_there else NetworkNews(id, is_gone=True)
+                update = self.full_state(id, view) if is_there else NetworkNews(id, is_gone=True)
                 found.setdefault(node_id, []).append(update)
         for id, keys in changed.items():
             difference: NetworkNews | None = None
@@ -196,18 +197,20 @@ class NetworkTable:
         return {node_id: tuple(updates) for node_id, updates in found.items()}
 
     def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
-        """Return all that a node must know, for a new session."""
+        """Return the full network state for a node's new session."""
         ids = [one.network_id for one in node.attachments]
-        return tuple([self.all_of(id, view) for id in ids if node.id in self._nodes.get(id, {})])
+        return tuple(
+            [self.full_state(id, view) for id in ids if node.id in self._nodes.get(id, {})]
+        )
 
-    def all_of(self, network_id: str, view: Reader) -> NetworkNews:
-        """Return a network with all that is on it."""
-        found = self._whole.get(network_id)
+    def full_state(self, network_id: str, view: Reader) -> NetworkNews:
+        """Return a network with all its services, tasks and nodes."""
+        found = self._full_states.get(network_id)
         if found is None or found.network is not view.network(network_id):
-            found = self._whole[network_id] = self._gathered(network_id, view)
+            found = self._full_states[network_id] = self._build_full_state(network_id, view)
         return found
 
-    def _gathered(self, network_id: str, view: Reader) -> NetworkNews:
+    def _build_full_state(self, network_id: str, view: Reader) -> NetworkNews:
         tasks = [task_on(network_id, one, view) for one in view.tasks_using_network(network_id)]
         nodes = [node_on(network_id, view.node(id), view) for id in self._nodes.get(network_id, {})]
         services = [
@@ -222,9 +225,15 @@ class NetworkTable:
         )
 
     def _difference(self, network_id: str, keys: Iterable[Key], view: Reader) -> NetworkNews:
-        services = {id: service_on(network_id, view.service(id)) for id in _of("service", keys)}
-        members = {id: task_on(network_id, view.task(id), view) for id in _of("task", keys)}
-        members |= {id: node_on(network_id, view.node(id), view) for id in _of("node", keys)}
+        services = {
+            id: service_on(network_id, view.service(id)) for id in _ids_of_kind("service", keys)
+        }
+        members = {
+            id: task_on(network_id, view.task(id), view) for id in _ids_of_kind("task", keys)
+        }
+        members |= {
+            id: node_on(network_id, view.node(id), view) for id in _ids_of_kind("node", keys)
+        }
         return NetworkNews(
             network_id,
             services=tuple([one for one in services.values() if one is not None]),
@@ -234,7 +243,7 @@ class NetworkTable:
             secret=secret_of(view.network(network_id), view),
         )
 
-    def _follow(self, old: Node | None, new: Node | None, view: Reader) -> None:
+    def _on_node_changed(self, old: Node | None, new: Node | None, view: Reader) -> None:
         """Note the networks that a node joined or left and, if its address changed, its tasks."""
         node = new if new is not None else old
         assert node is not None
@@ -258,13 +267,15 @@ class NetworkTable:
                         self._note(one.network_id, "task", task.id)
 
     def _note(self, network_id: str, kind: str, id: str) -> None:
-        self._whole.pop(network_id, None)
+        self._full_states.pop(network_id, None)
         self._changed.setdefault(network_id, {})[kind, id] = None
 
 
 def _has_moved(old: Node, new: Node, view: Reader) -> bool:
     """Return whether the tasks of a node are now reached elsewhere."""
-    is_same = place_of(old, view) == place_of(new, view) and traffic_addr(old) == traffic_addr(new)
+    is_same = tunnel_endpoint(old, view) == tunnel_endpoint(new, view) and traffic_addr(
+        old
+    ) == traffic_addr(new)
     return not is_same
 
 
@@ -273,7 +284,7 @@ def _networks(node: Node | None) -> list[str]:
     return [one.network_id for one in node.attachments] if node is not None else []
 
 
-def _of(kind: str, keys: Iterable[Key]) -> list[str]:
+def _ids_of_kind(kind: str, keys: Iterable[Key]) -> list[str]:
     return [id for one, id in keys if one == kind]
 
 

@@ -58,11 +58,11 @@ class Session:
     """The session of one node with this leader."""
 
     __slots__ = (
+        "_added_dependencies",
         "_changed",
-        "_fresh",
-        "_gone",
-        "_holds",
-        "_stale",
+        "_ref_counts",
+        "_removed_dependencies",
+        "_removed_tasks",
         "_tasks",
         "_unconfirmed",
         "_unsent",
@@ -101,11 +101,11 @@ class Session:
         """The number of changes of its own object, or of the list of managers, sent to the node."""
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""
-        self._holds: dict[DependencyKey, int] = {}
+        self._ref_counts: dict[DependencyKey, int] = {}
         self._changed: dict[str, Task] = {}
-        self._gone: dict[str, None] = {}
-        self._fresh: dict[DependencyKey, None] = {}
-        self._stale: dict[DependencyKey, None] = {}
+        self._removed_tasks: dict[str, None] = {}
+        self._added_dependencies: dict[DependencyKey, None] = {}
+        self._removed_dependencies: dict[DependencyKey, None] = {}
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -119,7 +119,7 @@ class Session:
     ) -> Assignments:
         """Return all assignments of the node: the first message of a session."""
         self._tasks.clear()
-        self._holds.clear()
+        self._ref_counts.clear()
         self._forget_changes()
         for task in tasks:
             if task.state >= TaskState.ASSIGNED:
@@ -142,19 +142,25 @@ class Session:
         self._release(task_id)
         del self._tasks[task_id]
         self._changed.pop(task_id, None)
-        self._gone[task_id] = None
+        self._removed_tasks[task_id] = None
 
     def difference(
         self, reader: Reader, traffic: Traffic | None = None, networks: tuple[NetworkNews, ...] = ()
     ) -> Assignments | None:
         """Return the changes since the last message; None if there are none."""
         has_updates = traffic is not None or networks
-        if not (has_updates or self._changed or self._gone or self._fresh or self._stale):
+        if not (
+            has_updates
+            or self._changed
+            or self._removed_tasks
+            or self._added_dependencies
+            or self._removed_dependencies
+        ):
             return None
         return self._message(reader, traffic, networks, full=False)
 
     def queue(self, message: Assignments) -> None:
-        """Queue the latest assignments for :meth:`sendable`, in parts if the agent can join
+        """Queue the latest assignments for :meth:`take_sendable`, in parts if the agent can join
         them."""
         self._unsent.extend(split(message) if self.format >= PARTS_FORMAT else (message,))
         self.sequence = self._unsent[-1].sequence
@@ -164,7 +170,7 @@ class Session:
         if sequence == self.sent:
             self._unconfirmed = False
 
-    def sendable(self) -> Iterator[Assignments]:
+    def take_sendable(self) -> Iterator[Assignments]:
         """Take the queued assignments that may be sent now."""
         while self._unsent and not self._unconfirmed:
             message = self._unsent.popleft()
@@ -172,7 +178,7 @@ class Session:
             yield message
 
     def _note(self, task: Task) -> None:
-        self._gone.pop(task.id, None)
+        self._removed_tasks.pop(task.id, None)
         self._changed[task.id] = task
         if task.state > TaskState.RUNNING:
             self._release(task.id)
@@ -181,27 +187,27 @@ class Session:
             held = tuple(dependencies_of(task))
             self._tasks[task.id] = held
             for key in held:
-                self._hold(key)
+                self._add_reference(key)
 
-    def _hold(self, key: DependencyKey) -> None:
-        users = self._holds.get(key, 0)
-        self._holds[key] = users + 1
+    def _add_reference(self, key: DependencyKey) -> None:
+        users = self._ref_counts.get(key, 0)
+        self._ref_counts[key] = users + 1
         if not users:
-            if key in self._stale:
-                del self._stale[key]
+            if key in self._removed_dependencies:
+                del self._removed_dependencies[key]
             else:
-                self._fresh[key] = None
+                self._added_dependencies[key] = None
 
     def _release(self, task_id: str) -> None:
-        """Take away the task's dependencies that no other task uses."""
+        """Release the task's dependencies that no other task uses."""
         for key in self._tasks.get(task_id, ()):
-            self._holds[key] -= 1
-            if not self._holds[key]:
-                del self._holds[key]
-                if key in self._fresh:
-                    del self._fresh[key]
+            self._ref_counts[key] -= 1
+            if not self._ref_counts[key]:
+                del self._ref_counts[key]
+                if key in self._added_dependencies:
+                    del self._added_dependencies[key]
                 else:
-                    self._stale[key] = None
+                    self._removed_dependencies[key] = None
         if task_id in self._tasks:
             self._tasks[task_id] = ()
 
@@ -219,9 +225,9 @@ class Session:
             sequence=self.sequence,
             full=full,
             tasks=tuple(self._changed.values()),
-            removed_tasks=tuple(self._gone),
+            removed_tasks=tuple(self._removed_tasks),
             dependencies=tuple(self._payloads(reader)),
-            removed_dependencies=tuple(self._stale),
+            removed_dependencies=tuple(self._removed_dependencies),
             traffic=traffic,
             networks=networks,
         )
@@ -230,7 +236,7 @@ class Session:
 
     def _payloads(self, reader: Reader) -> Iterator[Dependency]:
         """Yield the payloads of new dependencies. A task fails on the node if one was deleted."""
-        for kind, id in self._fresh:
+        for kind, id in self._added_dependencies:
             if kind == "registry":
                 yield from _credentials(reader, id)
                 continue
@@ -249,6 +255,6 @@ class Session:
 
     def _forget_changes(self) -> None:
         self._changed.clear()
-        self._gone.clear()
-        self._fresh.clear()
-        self._stale.clear()
+        self._removed_tasks.clear()
+        self._added_dependencies.clear()
+        self._removed_dependencies.clear()

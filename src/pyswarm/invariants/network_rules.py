@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 
 from pyswarm.agent import NetworksChanged, TrafficChanged
-from pyswarm.dispatch.network_table import NetworkTable, plain
+from pyswarm.dispatch.network_table import NetworkTable, without_prefix
 from pyswarm.invariants.state import Violation
 from pyswarm.model import Node, PublishMode
 from pyswarm.network import NetworksView, TrafficView, data_plane, overlay_rules
@@ -100,7 +100,7 @@ def _unlike(
         tasks = store.tasks_of_service(id) if kind == "service" else ()
         serving = sorted(
             [
-                plain(address)
+                without_prefix(address)
                 for task in tasks
                 for one in task.networks
                 if task.takes_traffic and one.network_id == network_id

@@ -33,7 +33,7 @@ from pyswarm.node.convergence_results import (
     Progress as Progress,
 )
 from pyswarm.node.waiting import is_waiting_for_placement, lasting_obstacles
-from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.moves import is_updating
@@ -105,7 +105,7 @@ class ConvergenceWatcher:
         if status is not None:
             if status.state.is_paused:
                 reason = status.message or f"the update is {status.state}"
-                if waits_for_person(status):
+                if is_paused_for_approval(status):
                     return Blocked(service, reason, (), ())
                 return Failed(service, reason, _failures(view, service, service.spec_version))
             if service.spec_version < self._newest:  # only a rollback lowers it

@@ -47,7 +47,7 @@ from pyswarm.node.lookup import free_id
 from pyswarm.node.stack_record import delete_unused_undo_plan
 from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
-from pyswarm.orchestrator.autoscale import REASON_MAX, scaled
+from pyswarm.orchestrator.autoscale import REASON_MAX, scaling_reason
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
 from pyswarm.secretstore import check_references
@@ -186,7 +186,7 @@ def _rescale(
     spec = _run_admission(tx, spec, service.spec, context)
     if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
         return _write_update(tx, service, spec, request, context)
-    reason = scaled(before.replicas, spec.mode.replicas, request.reason)
+    reason = scaling_reason(before.replicas, spec.mode.replicas, request.reason)
     return _write_without_rollout(tx, service, spec, reason, request.version)
 
 

@@ -1,7 +1,7 @@
-"""Internal: the reconcilers: what tasks should exist, and what each needs. One file for each
-reconciler.
+"""Internal: the reconcilers, which decide what tasks should exist and allocate what each task
+needs. Each reconciler has its own file.
 
-A reconciler reads what changed and writes what must follow into the open transaction. The leader
+A reconciler reads what changed and writes the consequences into the open transaction. The leader
 calls all of them (``order.RECONCILERS``) until none writes any more. Their fields are caches:
 ``rebuild`` makes an equivalent reconciler from the store.
 

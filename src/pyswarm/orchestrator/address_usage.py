@@ -1,9 +1,9 @@
-"""The addresses in use on each network that the managers administer.
+"""Tracks the addresses in use on each network that the managers administer.
 
 The managers administer networks that span nodes. Each node administers its own ``bridge``, ``host``
 and similar networks. A :class:`NetworkLeases` caches which object has which address of one network:
-services (virtual addresses), tasks, and the load balancer of each node. The store's objects say
-what is leased, and also where the search for a free address continues.
+services (virtual addresses), tasks, and the load balancer of each node. Both the leases and the
+position at which the search for a free address continues are derived from the objects in the store.
 """
 
 from __future__ import annotations
@@ -41,7 +41,16 @@ def awaits_subnets(network: Network) -> bool:
 class NetworkLeases:
     """The leases of one network. A holder is named by the kind and id of its object."""
 
-    __slots__ = ("_families", "_first", "_held", "_nodes", "_recent", "_reserved", "id", "unplaced")
+    __slots__ = (
+        "_addresses",
+        "_families",
+        "_first",
+        "_nodes",
+        "_recent",
+        "_reserved",
+        "id",
+        "unplaced",
+    )
 
     def __init__(self, network: Network) -> None:
         self.id: str = network.id
@@ -54,7 +63,7 @@ class NetworkLeases:
                 # It may be the gateway, or invalid in a network that an older version stored.
                 with suppress(AddressInUse, InvalidArgument):
                     self._reserved[subnet.with_prefix(subnet.allocate(address))] = None
-        self._held: dict[str, tuple[str, ...]] = {}
+        self._addresses: dict[str, tuple[str, ...]] = {}
         self._first = network.ipam[0]
         self._nodes: dict[str, None] = {}  # the holders that are nodes
         self.unplaced: dict[str, None] = {}
@@ -62,23 +71,24 @@ class NetworkLeases:
         self._recent: RecentHolders[tuple[str, ...]] = RecentHolders()
 
     def restore(self, holder: str, age: Age, addresses: Sequence[str], *, leased: bool) -> None:
-        """Record the addresses of an object in the store; without a lease if its task has ended."""
+        """Record the addresses of an object in the store. They are leased unless the object is a
+        task that has ended."""
         if not addresses:
             return
         self._recent.set(holder, age, tuple(addresses))
-        if leased and holder not in self._held:
+        if leased and holder not in self._addresses:
             for address in addresses:
                 if address not in self._reserved:  # older versions gave these out
                     self._subnet_of(address).allocate(address)
-            self._hold(holder, addresses)
+            self._record(holder, addresses)
 
     @property
     def used(self) -> int:
-        """The number of addresses that are not free, reserved ones among them."""
+        """The number of addresses that are not free, including reserved ones."""
         return sum(subnet.used for subnets in self._families.values() for subnet in subnets)
 
     def holds(self, holder: str) -> bool:
-        return holder in self._held
+        return holder in self._addresses
 
     def allocate_to_task(
         self, holder: str, age: Age, config: NetworkAttachmentConfig, nodes: int
@@ -101,12 +111,12 @@ class NetworkLeases:
     ) -> tuple[str, ...]:
         """Lease one address of each address family, and return them with their prefix lengths.
 
-        ``wanted`` asks for particular addresses; ``first_only`` leases one address in all.
+        ``wanted`` requests particular addresses. With ``first_only``, only one address is leased.
 
         Raises:
             AddressesExhausted, AddressInUse, AddressOutOfRange: nothing was leased.
         """
-        assert holder not in self._held, f"{holder} has an address of {self.id} already"
+        assert holder not in self._addresses, f"{holder} has an address of {self.id} already"
         found: list[str] = []
         try:
             for family, subnets in self._families.items():
@@ -118,13 +128,13 @@ class NetworkLeases:
             for address in found:
                 self._subnet_of(address).release(address)
             raise
-        self._hold(holder, found)
-        self._recent.set(holder, age, self._held[holder])
-        return self._held[holder]
+        self._record(holder, found)
+        self._recent.set(holder, age, self._addresses[holder])
+        return self._addresses[holder]
 
     def release(self, holder: str) -> bool:
-        """Free the holder's addresses, while its object still exists. True if it had any."""
-        addresses = self._held.pop(holder, ())
+        """Free the addresses of a holder whose object still exists. Return whether it had any."""
+        addresses = self._addresses.pop(holder, ())
         self._nodes.pop(holder, None)
         self.unplaced.pop(holder, None)
         for address in addresses:
@@ -133,12 +143,12 @@ class NetworkLeases:
         return bool(addresses)
 
     def forget(self, holder: str) -> bool:
-        """Free the holder's addresses and forget the holder. True if it had any."""
+        """Free the holder's addresses and forget the holder. Return whether it had any."""
         self._recent.drop(holder)
         return self.release(holder)
 
-    def _hold(self, holder: str, addresses: Sequence[str]) -> None:
-        self._held[holder] = tuple(addresses)
+    def _record(self, holder: str, addresses: Sequence[str]) -> None:
+        self._addresses[holder] = tuple(addresses)
         if holder.startswith("node "):
             self._nodes[holder] = None
 
@@ -159,7 +169,7 @@ class NetworkLeases:
         for subnet in every:
             if contains(subnet, address):
                 return subnet
-        return every[0]  # which raises the error that names the address
+        return every[0]  # allocating from it raises the error that names the address
 
 
 def _search_from(subnets: Sequence[Subnet], last: Sequence[str]) -> None:

@@ -7,7 +7,7 @@ address for its load balancer on ingress and on each network that its tasks use.
 subnets earlier, in the request that creates it (:class:`~.leases.Leases`).
 
 A task's addresses are released when it is observed past RUNNING, everything else when its object is
-deleted. An allocation that failed is tried again when what it lacked is released.
+deleted. A failed allocation is retried when the resource that it lacked is released.
 
 The state here is a cache of the objects in the store. The search for a free address continues after
 that of the most recently created holder (``recent``), so a new leader chooses the same addresses.
@@ -46,7 +46,8 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 PENDING_MESSAGE = "pending task scheduling"
 
 Missing = tuple[str, str]
-"""What an object waits for: a network or service by id, or any port, subnet or ingress network."""
+"""The resource that an object waits for: a network or service by id, or any port, subnet or ingress
+network."""
 
 _PORTS: Missing = ("ports", "")
 _POOLS: Missing = ("pools", "")
@@ -57,13 +58,13 @@ class Allocator:
     """Allocates and releases addresses and ports."""
 
     __slots__ = (
-        "_networks",
+        "_blocked",
         "_dirty",
         "_ingress",
+        "_networks",
         "_nodes_on",
         "_overlays",
         "_ports",
-        "_stuck",
         "_tasks",
         "_users",
         "leases",
@@ -85,11 +86,12 @@ class Allocator:
         }
         # The dirty tasks: first those that an update waits for, then the oldest.
         self._tasks: Backlog[tuple[bool, Age]] = Backlog()
-        self._stuck: dict[Missing, dict[tuple[str, str], None]] = {}
+        self._blocked: dict[Missing, dict[tuple[str, str], None]] = {}
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Allocator:
-        """Lease what the objects have, then mark every object that may lack something."""
+        """Lease the addresses and ports of the stored objects, then mark every object that may lack
+        some."""
         self = cls()
         self.leases = Leases.rebuild(view)
         for network in view.networks():
@@ -102,7 +104,7 @@ class Allocator:
             self._dirty["node"][node.id] = None
         for task in view.tasks():
             self._restore_task(task)
-            self._count(task, 1)
+            self._count_usage(task, 1)
             if task.state is TaskState.NEW:
                 self._dirty["task"][task.id] = None
         return self
@@ -113,14 +115,16 @@ class Allocator:
 
     @staticmethod
     def must_see(obj: object) -> bool:
-        """Select all objects: one that is set aside keeps its leases, and only gets no new ones."""
+        """Select all objects, because an object that is set aside keeps its leases. It only gets no
+        new ones."""
         return True
 
     def wake_at(self) -> float | None:
         return 0.0 if self._tasks or any(self._dirty.values()) else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
-        """Release what changed objects gave up, then serve networks, services, nodes and tasks."""
+        """Release the resources that changed objects no longer use, then allocate for networks,
+        services, nodes and tasks."""
         self.leases.follow(tx)
         for change in changed:
             if change.kind == "task":
@@ -133,16 +137,16 @@ class Allocator:
                 self._on_network(change.old, change.new)
         dirty = self._dirty
         if dirty["network"]:
-            self._serve_networks(tx)
+            self._allocate_networks(tx)
         if dirty["service"]:
             for service in [tx.service(id) for id in dirty["service"]]:
-                if service is not None and self._ports.give_up(service):
-                    self._wake(_PORTS)
-            self._serve_all(tx, "service", self._serve_service)
+                if service is not None and self._ports.release_unused(service):
+                    self._retry_waiting(_PORTS)
+            self._allocate_dirty(tx, "service", self._allocate_service)
         if dirty["node"]:
-            self._serve_all(tx, "node", self._serve_node)
+            self._allocate_dirty(tx, "node", self._allocate_node)
         if dirty["task"] or self._tasks:
-            self._serve_tasks(tx)
+            self._allocate_tasks(tx)
 
     def obstacle(self, view: Reader, task: Task, gone: Iterable[Task] = ()) -> SwarmError | None:
         """Return the error that keeps a NEW task from its addresses or ports, if there is one, even
@@ -197,7 +201,7 @@ class Allocator:
             raise NotFound(f"network {network.spec.name} has no subnet", hint=hint)
         return leases
 
-    # -- what changed
+    # -- handling changes
 
     def _on_network(self, old: Network | None, new: Network | None) -> None:
         if new is None:
@@ -207,30 +211,30 @@ class Allocator:
                 self._ingress = ""
                 self._dirty["node"].update(dict.fromkeys(self._users))
             self._dirty["node"].update(self._nodes_on.get(old.id, ()))
-            self._wake(_POOLS)
+            self._retry_waiting(_POOLS)
         elif is_managed(new):
             if new.id not in self._networks and new.ipam:
                 self._networks[new.id] = NetworkLeases(new)
                 if new.spec.ingress:
                     self._ingress = new.id
                     self._dirty["node"].update(dict.fromkeys(self._users))
-                    self._wake(_INGRESS)
-                self._wake(("network", new.id))
+                    self._retry_waiting(_INGRESS)
+                self._retry_waiting(("network", new.id))
             elif not new.ipam and not awaits_subnets(new):
                 self._dirty["network"][new.id] = None
         elif old is None:
-            self._wake(("network", new.id))
+            self._retry_waiting(("network", new.id))
 
     def _on_service(self, change: Change) -> None:
         if change.new is not None:
-            if change.old is not None or _asks_for_leases(change.new):
+            if change.old is not None or _needs_leases(change.new):
                 self._dirty["service"][change.id] = None
             return
         self._dirty["service"].pop(change.id, None)
-        self._stuck.pop(("service", change.id), None)
+        self._blocked.pop(("service", change.id), None)
         self._stop_waiting("service", change.id, change.old.spec.task, _PORTS, _INGRESS)
         if self._ports.release(change.id):
-            self._wake(_PORTS)
+            self._retry_waiting(_PORTS)
         for vip in _vips(change.old):
             self._forget(vip.network_id, f"service {change.id}")
 
@@ -241,7 +245,7 @@ class Allocator:
         elif node_id in self._overlays:
             del self._overlays[node_id]
             for network_id in self._networks:
-                self._wake(("network", network_id))
+                self._retry_waiting(("network", network_id))
 
     def _on_node(self, change: Change) -> None:
         self._note_overlay(change.id, change.new)
@@ -257,12 +261,12 @@ class Allocator:
 
     def _on_task(self, old: Task | None, new: Task | None) -> None:
         if old is not None:
-            self._count(old, -1)
+            self._count_usage(old, -1)
         if new is not None:
-            self._count(new, 1)
+            self._count_usage(new, 1)
             if new.state is TaskState.NEW:
                 self._dirty["task"][new.id] = None
-        if self._stuck and old is not None and new is None and old.state is TaskState.NEW:
+        if self._blocked and old is not None and new is None and old.state is TaskState.NEW:
             self._stop_waiting("task", old.id, old.spec, ("service", old.service_id))
         if new is not None and new.networks and new.state > TaskState.PENDING:
             self._on_placed(new)
@@ -274,7 +278,7 @@ class Allocator:
             elif new.state > TaskState.RUNNING:
                 leases = self._networks.get(attachment.network_id)
                 if leases is not None and leases.release(f"task {old.id}"):
-                    self._wake(("network", attachment.network_id))
+                    self._retry_waiting(("network", attachment.network_id))
 
     def _on_placed(self, task: Task) -> None:
         """Stop keeping an address for the task's node, which now asks for its own."""
@@ -282,14 +286,14 @@ class Allocator:
             leases = self._networks.get(attachment.network_id)
             if leases is not None and f"task {task.id}" in leases.unplaced:
                 del leases.unplaced[f"task {task.id}"]
-                self._wake(("network", attachment.network_id))
+                self._retry_waiting(("network", attachment.network_id))
 
     def _forget(self, network_id: str, holder: str) -> None:
         leases = self._networks.get(network_id)
         if leases is not None and leases.forget(holder):
-            self._wake(("network", network_id))
+            self._retry_waiting(("network", network_id))
 
-    def _count(self, task: Task, by: int) -> None:
+    def _count_usage(self, task: Task, by: int) -> None:
         """Update the number of tasks that use each network on the task's node."""
         if not task.node_id or not task.networks or task.state > TaskState.RUNNING:
             return
@@ -311,23 +315,23 @@ class Allocator:
         if not nodes:
             del self._nodes_on[network_id]
 
-    def _wake(self, missing: Missing) -> None:
-        for kind, id in self._stuck.pop(missing, ()):
+    def _retry_waiting(self, missing: Missing) -> None:
+        for kind, id in self._blocked.pop(missing, ()):
             self._dirty[kind][id] = None
 
     def _wait(self, missing: Missing, kind: str, id: str) -> None:
-        self._stuck.setdefault(missing, {})[kind, id] = None
+        self._blocked.setdefault(missing, {})[kind, id] = None
 
     def _stop_waiting(self, kind: str, id: str, spec: TaskSpec, *others: Missing) -> None:
         """Forget a deleted object that waited for one of its networks, or for ``others``."""
         networks = [self._ingress, *(config.target for config in spec.networks)]
         for missing in (*others, *(("network", target) for target in networks)):
-            if (waiting := self._stuck.get(missing)) is not None:
+            if (waiting := self._blocked.get(missing)) is not None:
                 waiting.pop((kind, id), None)
                 if not waiting:
-                    del self._stuck[missing]
+                    del self._blocked[missing]
 
-    # -- what the objects have
+    # -- restoring existing leases
 
     def _restore_service(self, service: Service) -> None:
         self._ports.restore(service, _age(service))
@@ -354,9 +358,9 @@ class Allocator:
                 if task.state is TaskState.PENDING:
                     leases.unplaced[f"task {task.id}"] = None
 
-    # -- what is missing
+    # -- allocating
 
-    def _serve_networks(self, tx: Transaction) -> None:
+    def _allocate_networks(self, tx: Transaction) -> None:
         """Give subnets to networks that have none; most get theirs when a request creates them."""
         for network_id in sorted(self._dirty["network"]):
             if tx.room <= 0:
@@ -372,18 +376,18 @@ class Allocator:
                 continue
             self._on_network(network, tx.update(served, because("network-allocated")))
 
-    def _serve_all(
-        self, tx: Transaction, kind: str, serve: Callable[[Transaction, Any], None]
+    def _allocate_dirty(
+        self, tx: Transaction, kind: str, allocate: Callable[[Transaction, Any], None]
     ) -> None:
         while self._dirty[kind] and tx.room > 0:  # serving one may free what another needs
-            for one in sorted(self._take(kind, tx), key=_age):
+            for one in sorted(self._take_dirty(kind, tx), key=_age):
                 if tx.room <= 0:
                     self._dirty[kind][one.id] = None
                 else:
-                    serve(tx, one)
+                    allocate(tx, one)
 
-    def _serve_service(self, tx: Transaction, service: Service) -> None:
-        """Allocate what the service's spec asks for: all of it, or nothing."""
+    def _allocate_service(self, tx: Transaction, service: Service) -> None:
+        """Allocate everything that the service's spec requests, or nothing."""
         wanted = self._vip_networks(tx, service)
         if wanted is None:
             return
@@ -392,9 +396,10 @@ class Allocator:
         known = service.endpoint
         same = known is not None and known.spec == spec
         if known is None and not wanted and not spec.ports:
-            same = True  # nothing is to be allocated, and never was
+            same = True  # the service needs no leases, and never had any
         if same and [vip.network_id for vip in before] == wanted:
-            self._wake(("service", service.id))  # its tasks may have started to wait meanwhile
+            # Its tasks may have started to wait meanwhile.
+            self._retry_waiting(("service", service.id))
             return
         holder = f"service {service.id}"
         vips: list[VirtualIP] = []
@@ -424,10 +429,10 @@ class Allocator:
             if network_id not in wanted:
                 self._forget(network_id, holder)
         if known is not None and any(map(is_ingress, known.ports)):
-            self._wake(_PORTS)
+            self._retry_waiting(_PORTS)
         endpoint = Endpoint(spec=spec, ports=ports, virtual_ips=tuple(vips))
         tx.update(replace(service, endpoint=endpoint), because("endpoint-allocated"))
-        self._wake(("service", service.id))
+        self._retry_waiting(("service", service.id))
 
     def _vip_networks(self, view: Reader, service: Service) -> list[str] | None:
         """Return the networks where the service needs a virtual address; None while one is missing.
@@ -452,7 +457,7 @@ class Allocator:
                 wanted.append(network.id)
         return wanted
 
-    def _serve_node(self, tx: Transaction, node: Node) -> None:
+    def _allocate_node(self, tx: Transaction, node: Node) -> None:
         """Give the node's load balancers an address on each network that its tasks use."""
         wanted = dict.fromkeys([self._ingress] if self._ingress else [])
         used = sorted(id for id in self._users.get(node.id, {}) if id in self._networks)
@@ -476,26 +481,26 @@ class Allocator:
             attachments.append(NetworkAttachment(network_id, addresses))
         tx.update(replace(node, attachments=tuple(attachments)), because("balancer-address"))
 
-    def _serve_tasks(self, tx: Transaction) -> None:
-        dirty = self._take("task", tx)
+    def _allocate_tasks(self, tx: Transaction) -> None:
+        dirty = self._take_dirty("task", tx)
         self._tasks.update((not succeeds_stopped_task(task), _age(task)) for task in dirty)
         while tx.room > 0 and (entry := self._tasks.pop()) is not None:
             task = tx.task(entry[1][-1])
             if task is None or task.state is not TaskState.NEW:
                 continue
             if task.desired_state < TaskState.SHUTDOWN:
-                self._serve_task(tx, task)
+                self._allocate_task(tx, task)
             elif task.desired_state is TaskState.SHUTDOWN:  # the scheduler never sees it
                 ended = replace(task, state=TaskState.SHUTDOWN, err="", status_at=tx.now)
                 tx.update(ended, because("never-placed"))
 
-    def _take(self, kind: str, tx: Transaction) -> list[Any]:
+    def _take_dirty(self, kind: str, tx: Transaction) -> list[Any]:
         """Take the dirty objects of a kind that still exist."""
         found = [obj for id in self._dirty[kind] if (obj := tx.get(kind, id)) is not None]
         self._dirty[kind] = {}
         return [obj for obj in found if not tx.is_set_aside(obj)] if tx.set_aside else found
 
-    def _serve_task(self, tx: Transaction, task: Task) -> None:
+    def _allocate_task(self, tx: Transaction, task: Task) -> None:
         """Give the task all its addresses and make it PENDING, or change nothing."""
         endpoint = task.endpoint
         service = tx.service(task.service_id) if task.service_id else None
@@ -561,7 +566,7 @@ def _uses_ingress(spec: EndpointSpec | None) -> bool:
     return spec is not None and spec.mode is EndpointMode.VIP and any(map(is_ingress, spec.ports))
 
 
-def _asks_for_leases(service: Service) -> bool:
+def _needs_leases(service: Service) -> bool:
     return bool(service.spec.endpoint or service.spec.task.networks or service.endpoint)
 
 

@@ -14,13 +14,13 @@ from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.orchestrator.conditions import (
     awaits_approval as awaits_approval,
-    waits_for_person as waits_for_person,
+    is_paused_for_approval as is_paused_for_approval,
 )
 from pyswarm.orchestrator.task import endpoint_spec, missing_file
 from pyswarm.store import Reader
 
 
-def for_successor(service: Service, ended: Task, reader: Reader) -> Service:
+def service_for_successor(service: Service, ended: Task, reader: Reader) -> Service:
     """Return the service from which to create the successor of ``ended``. The successor of a job's
     task belongs to the same run, even if another run has begun."""
     job = service.job_status

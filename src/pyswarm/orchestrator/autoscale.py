@@ -20,7 +20,7 @@ from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service
 from pyswarm.orchestrator.reasons import because
 
-REASON_MAX = 200  # characters of a reason, which is written into the log
+REASON_MAX = 200  # the maximum length of a reason, which is written to the log
 TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing
 _CPU = 1e9
 
@@ -36,11 +36,11 @@ class Load:
     running: int
     """The number of running tasks."""
     cpu: float | None = None
-    """CPUs that a task uses on average; None if that is not known (yet)."""
+    """The average number of CPUs that a task uses, or None if it is not known."""
     cpu_share: float | None = None
     """The same as a fraction of a task's limit, or else of its reservation, or else of one CPU."""
     memory: float | None = None
-    """Bytes that a task uses on average."""
+    """The average memory that a task uses, in bytes."""
 
 
 Count = int | float | None
@@ -84,14 +84,15 @@ def load_of(
     )
 
 
-def scaled(before: int, after: int, reason: str) -> Reason:
+def scaling_reason(before: int, after: int, reason: str) -> Reason:
     """Return the reason that events give for a change of the number of replicas."""
     return because("scaled", before, after, reason)
 
 
 @attrs.frozen
 class ScalingLimits:
-    """The range from which a rule may choose, and the cooldown in seconds between changes."""
+    """The range of replica counts from which a rule may choose, and the cooldown in seconds between
+    changes."""
 
     min: int
     max: int

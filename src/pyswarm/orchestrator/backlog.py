@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 K = TypeVar("K", bound=Any)
 
-_FEW = 8
+_PUSH_DIVISOR = 8
 """New keys are pushed one by one up to this fraction of the heap; sorting is cheaper for more."""
 
 _SLACK = 64
@@ -24,30 +24,30 @@ _SLACK = 64
 class Backlog(Generic[K]):
     """A set of keys from which the smallest is taken first."""
 
-    __slots__ = ("_unread", "_heap", "_noted")
+    __slots__ = ("_heap", "_keys", "_unsorted")
 
     def __init__(self) -> None:
-        self._noted: dict[K, None] = {}
+        self._keys: dict[K, None] = {}
         self._heap: list[K] = []  # may hold discarded keys, which are skipped
-        self._unread: list[K] = []  # added since the last read, not in the heap yet
+        self._unsorted: list[K] = []  # added since the last read, not in the heap yet
 
     def add(self, key: K) -> None:
-        if key not in self._noted:
-            self._noted[key] = None
-            self._unread.append(key)
+        if key not in self._keys:
+            self._keys[key] = None
+            self._unsorted.append(key)
 
     def update(self, keys: Iterable[K]) -> None:
         for key in keys:
             self.add(key)
 
     def discard(self, key: K) -> None:
-        self._noted.pop(key, None)
+        self._keys.pop(key, None)
 
     def first(self) -> K | None:
         """Return the smallest key without removing it; None if there is none."""
-        if self._unread:
+        if self._unsorted:
             self._merge()
-        heap, noted = self._heap, self._noted
+        heap, noted = self._heap, self._keys
         while heap:
             if heap[0] in noted:
                 return heap[0]
@@ -56,17 +56,17 @@ class Backlog(Generic[K]):
 
     def pop(self) -> K | None:
         """Remove and return the smallest key; None if there is none."""
-        key = self.first() if self._noted else None
+        key = self.first() if self._keys else None
         if key is not None:
             heappop(self._heap)
-            del self._noted[key]
+            del self._keys[key]
         return key
 
     def _merge(self) -> None:
-        heap, fresh = self._heap, self._unread
-        if len(heap) + len(fresh) > 2 * len(self._noted) + _SLACK:
-            heap[:] = sorted(self._noted)
-        elif len(fresh) > len(heap) // _FEW:
+        heap, fresh = self._heap, self._unsorted
+        if len(heap) + len(fresh) > 2 * len(self._keys) + _SLACK:
+            heap[:] = sorted(self._keys)
+        elif len(fresh) > len(heap) // _PUSH_DIVISOR:
             heap += fresh
             heap.sort()
         else:
@@ -75,10 +75,10 @@ class Backlog(Generic[K]):
         fresh.clear()
 
     def __contains__(self, key: K) -> bool:
-        return key in self._noted
+        return key in self._keys
 
     def __len__(self) -> int:
-        return len(self._noted)
+        return len(self._keys)
 
     def __iter__(self) -> Iterator[K]:
-        return iter(sorted(self._noted))
+        return iter(sorted(self._keys))

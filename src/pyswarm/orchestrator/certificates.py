@@ -29,16 +29,16 @@ ISSUED = "issued"
 
 
 class Certificates:
-    """Carries out a rotation of the root certificate."""
+    """Performs a rotation of the root certificate."""
 
-    __slots__ = ("_asked", "_behind", "_renewed", "_rotation", "_waiting")
+    __slots__ = ("_asked", "_outdated", "_renewed", "_rotation", "_waiting")
     watches: frozenset[str] = frozenset({"swarm", "node"})
 
     def __init__(self) -> None:
         self._rotation: RootRotation | None = None
-        self._behind: dict[str, None] = {}  # nodes without a certificate of the next root
-        self._waiting: Backlog[str] = Backlog()  # those of them that can be asked to renew
-        self._asked: Deadlines[str] = Deadlines()  # those asked in this round, until it ends
+        self._outdated: dict[str, None] = {}  # nodes without a certificate of the next root
+        self._waiting: Backlog[str] = Backlog()  # the outdated nodes that can be asked to renew
+        self._asked: Deadlines[str] = Deadlines()  # the nodes asked in this round, until it ends
         self._renewed: Backlog[str] = Backlog()  # nodes whose request to renew is to be cleared
 
     @classmethod
@@ -51,7 +51,7 @@ class Certificates:
 
     def wake_at(self) -> float | None:
         """Return the end of the round while nodes wait for the next one; 0.0 while work is left."""
-        is_over = self._rotation is not None and not self._behind
+        is_over = self._rotation is not None and not self._outdated
         if self._renewed or is_over or (self._waiting and len(self._asked) < NODES_PER_ROUND):
             return 0.0
         return self._asked.next() if self._waiting else None
@@ -68,7 +68,7 @@ class Certificates:
         self._asked.pop_due(now)
         self._clear_requests(tx)
         self._request_renewals(tx, now)
-        if rotation is not None and not self._behind and tx.room > 0:
+        if rotation is not None and not self._outdated and tx.room > 0:
             self._finish(tx, rotation)
 
     def _read_all_nodes(self, view: Reader, now: float) -> None:
@@ -79,7 +79,7 @@ class Certificates:
 
     def _read_node(self, node_id: str, node: Node | None, root: RootCAState, now: float) -> None:
         """Record how far one node is in the rotation."""
-        self._behind.pop(node_id, None)
+        self._outdated.pop(node_id, None)
         self._waiting.discard(node_id)
         self._asked.discard(node_id)
         self._renewed.discard(node_id)
@@ -90,7 +90,7 @@ class Certificates:
             if is_asked:
                 self._renewed.add(node_id)
             return
-        self._behind[node_id] = None
+        self._outdated[node_id] = None
         if is_asked:
             if node.updated_at + ROUND_S > now:
                 self._asked.set(node_id, node.updated_at + ROUND_S)

@@ -42,14 +42,14 @@ def awaits_approval(service: Service) -> bool:
     )
 
 
-def waits_for_person(status: UpdateStatus) -> bool:
+def is_paused_for_approval(status: UpdateStatus) -> bool:
     """Return whether the update is paused because its settings say so, and not by failures."""
     return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 
 def handled_until(service: Service) -> float:
-    """Return up to when the schedule was carried out. Managers of older versions, which do not know
-    the schedule's label, recorded only when the job last ran."""
+    """Return the time up to which the job's schedule was processed. Managers of older versions,
+    which do not know the schedule's label, recorded only when the job last ran."""
     status = service.job_status
     return 0.0 if status is None else status.scheduled_until or status.last_execution
 

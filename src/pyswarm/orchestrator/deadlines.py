@@ -37,7 +37,7 @@ class Deadlines(Generic[K]):
         self._at.pop(key, None)
 
     def pop_due(self, now: float, most: int | None = None) -> list[K]:
-        """Remove and return the keys due by ``now``, earliest first; ``most`` is their limit."""
+        """Remove and return at most ``most`` keys that are due by ``now``, earliest first."""
         due: list[K] = []
         while self._heap and len(due) != most and (at := self.next()) is not None and at <= now:
             _, key = heappop(self._heap)

@@ -28,10 +28,10 @@ def _is_met(view: Reader, service_id: str, condition: str) -> bool:
     tasks = view.tasks_of_service(service_id)
     if condition == COMPLETED:
         return sum(task.state is TaskState.COMPLETE for task in tasks) >= _completions(service)
-    return any(_runs(task, condition) for task in tasks)
+    return any(_counts_as_started(task, condition) for task in tasks)
 
 
-def _runs(task: Task, condition: str) -> bool:
+def _counts_as_started(task: Task, condition: str) -> bool:
     """Return whether one task suffices for its service to count as started. With a health check, a
     task is RUNNING once it is healthy, and STARTING before."""
     if task.state is TaskState.COMPLETE:

@@ -35,9 +35,9 @@ from pyswarm.model.states import TaskOrigin
 from pyswarm.orchestrator.conditions import (
     has_never_run,
     is_job,
+    is_paused_for_approval,
     is_pinned,
     is_unplaced,
-    waits_for_person,
 )
 from pyswarm.orchestrator.event_messages import (
     describe_error,
@@ -299,10 +299,11 @@ def _start_allowance(task: Task) -> float:
 
 def _no_node_because(service: Service, nodes: Mapping[str, Node]) -> str:
     """Return why a global service or job has a task on no node."""
-    from pyswarm.orchestrator.fit import meets  # it loads the scheduler, which commands rarely need
+    # It loads the scheduler, which commands rarely need.
+    from pyswarm.orchestrator.fit import meets_constraints
 
     constraints = service.spec.task.placement.constraints
-    matching = [one for one in nodes.values() if meets(one, constraints)]
+    matching = [one for one in nodes.values() if meets_constraints(one, constraints)]
     tolerations = policy_of(service.spec).tolerations
     refusals = sorted(_refusal(one, tolerations) for one in matching)
     if not refusals or "" in refusals:  # an available node fails a constraint on its neighbours
@@ -339,7 +340,7 @@ def _stopped_because(service: Service) -> str:
     update = service.update_status
     if service.set_aside:
         return f"the leader has set it aside: {service.set_aside}"
-    if update is not None and update.state.is_paused and not waits_for_person(update):
+    if update is not None and update.state.is_paused and not is_paused_for_approval(update):
         return update.message or "the update is paused"
     return ""
 

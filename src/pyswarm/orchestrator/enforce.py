@@ -16,7 +16,7 @@ from pyswarm.model.backoff import NODE_UNFIT
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.orchestrator.fit import meets
+from pyswarm.orchestrator.fit import meets_constraints
 from pyswarm.orchestrator.reasons import because
 from pyswarm.scheduler.units import Units, units_of
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -115,16 +115,16 @@ def _has_requirements(task: Task) -> bool:
 
 
 def _meets_constraints(view: Reader, node: Node, task: Task) -> bool:
-    if meets(node, task.spec.placement.constraints):
+    if meets_constraints(node, task.spec.placement.constraints):
         return True
     service = view.service(task.service_id)
-    return service is not None and meets(node, service.spec.task.placement.constraints)
+    return service is not None and meets_constraints(node, service.spec.task.placement.constraints)
 
 
 class _FreeResources:
     """The resources of a node that the tasks checked so far leave free."""
 
-    __slots__ = ("nano_cpus", "memory_bytes", "generic")
+    __slots__ = ("generic", "memory_bytes", "nano_cpus")
 
     def __init__(self, node: Node) -> None:
         self.nano_cpus = self.memory_bytes = 0

@@ -1,4 +1,4 @@
-"""Checks of whether a node, and the tasks on it, meet a service's constraints."""
+"""Checks whether a node, and the tasks on it, meet a service's constraints."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyswarm.scheduler.neighbours import ConstrainedService, on_neighbours
 from pyswarm.store import Reader
 
 
-def may_fit_otherwise(old: Node | None, new: Node | None) -> bool:
+def may_change_fit(old: Node | None, new: Node | None) -> bool:
     """Return whether a node's change can affect which tasks belong there; most cannot."""
     if old is None or new is None:
         return True
@@ -26,7 +26,7 @@ def may_fit_otherwise(old: Node | None, new: Node | None) -> bool:
     )
 
 
-def meets(node: Node, constraints: Sequence[str]) -> bool:
+def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
     """Return whether ``node`` satisfies every one of these constraints, whatever tasks it has.
 
     As in Swarm, a malformed constraint makes the whole list pass. Specs are checked before they are
@@ -41,7 +41,7 @@ def meets(node: Node, constraints: Sequence[str]) -> bool:
 def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:
     """Return whether a new task of ``service`` may run despite the node's taints and its tasks.
 
-    Neither of them makes a task leave that is already there.
+    Neither taints nor neighbours evict a task that is already there.
     """
     if node.spec.labels and untolerated(node.spec.labels, policy_of(service.spec).tolerations):
         return False

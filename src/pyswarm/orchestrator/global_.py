@@ -25,7 +25,7 @@ from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import Backlog
-from pyswarm.orchestrator.fit import may_fit_otherwise, meets, neighbours_fit
+from pyswarm.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
     Outdated,
@@ -45,12 +45,13 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 class GlobalServices:
     """Keeps one task of each global service on every node that fits."""
 
-    __slots__ = ("_beside", "_nodes", "_pairs", "_services")
+    __slots__ = ("_nodes", "_pairs", "_services", "_with_neighbour_constraints")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._services: dict[str, None] = {}  # all global services
-        self._beside: dict[str, None] = {}  # those with constraints on neighbours
+        # Global services with constraints on neighbours.
+        self._with_neighbour_constraints: dict[str, None] = {}
         self._nodes: dict[str, None] = {}  # nodes to check against all global services
         self._pairs: dict[str, Backlog[str]] = {}  # service -> nodes to check for it
 
@@ -60,7 +61,7 @@ class GlobalServices:
         self = cls()
         for service in view.services():
             if is_global(service):
-                self._enter(view, service)
+                self._track(view, service)
         return self
 
     def wake_at(self) -> float | None:
@@ -71,10 +72,10 @@ class GlobalServices:
         for change in changed:
             if change.kind == "service":
                 self._on_service(tx, change)
-            elif change.kind == "node" and may_fit_otherwise(change.old, change.new):
+            elif change.kind == "node" and may_change_fit(change.old, change.new):
                 self._nodes[change.id] = None
             elif change.kind == "task":
-                if self._beside:
+                if self._with_neighbour_constraints:
                     self._on_neighbour(change)
                 if change.new is not None:
                     continue
@@ -99,26 +100,26 @@ class GlobalServices:
         if new is None or not is_global(new):
             id = change.id
             self._services.pop(id, None)
-            self._beside.pop(id, None)
+            self._with_neighbour_constraints.pop(id, None)
             self._pairs.pop(id, None)
         elif change.old is None or _is_relevant(change.old, new):
-            self._enter(tx, new)
+            self._track(tx, new)
 
-    def _enter(self, view: Reader, service: Service) -> None:
+    def _track(self, view: Reader, service: Service) -> None:
         """Add a global service, or update it, and check all nodes for it."""
         self._services[service.id] = None
         if on_neighbours(service.spec.task.placement.constraints):
-            self._beside[service.id] = None
+            self._with_neighbour_constraints[service.id] = None
         else:
-            self._beside.pop(service.id, None)
+            self._with_neighbour_constraints.pop(service.id, None)
         self._queue_all_nodes(view, service.id)
 
     def _on_neighbour(self, change: Change) -> None:
         """Check a node that gained or lost a task, for services with constraints on neighbours."""
-        old, new = _place(change.old), _place(change.new)
+        old, new = _placement(change.old), _placement(change.new)
         if old != new:
             task: Task = change.new or change.old
-            for service_id in self._beside:
+            for service_id in self._with_neighbour_constraints:
                 if service_id != task.service_id:
                     self._nodes_of(service_id).update(place[0] for place in (old, new) if place[0])
 
@@ -135,7 +136,7 @@ class GlobalServices:
         return nodes
 
     def _reconcile(self, tx: Transaction, service: Service, rng: Rng) -> bool:
-        """Check the pending nodes of one service; False if the turn is full."""
+        """Check the pending nodes of one service. Return False if the turn is full."""
         outdated = Outdated(service)
         nodes = self._pairs[service.id]
         while (node_id := nodes.first()) is not None:
@@ -146,8 +147,8 @@ class GlobalServices:
         return True
 
 
-def _place(task: Task | None) -> tuple[str, bool]:
-    """Return the node on which a task is, and whether the task is to stay there."""
+def _placement(task: Task | None) -> tuple[str, bool]:
+    """Return the task's node, and whether the task should stay there."""
     if task is None or not may_hold_node(task):
         return "", False
     return task.node_id, task.desired_state <= TaskState.COMPLETE
@@ -163,7 +164,7 @@ def needs_task_on(service: Service, node: Node | None) -> bool:
     return (
         node is not None
         and not is_invalid_node(node)
-        and meets(node, service.spec.task.placement.constraints)
+        and meets_constraints(node, service.spec.task.placement.constraints)
     )
 
 

@@ -20,7 +20,7 @@ from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.specs import GlobalJob, ReplicatedJob
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.orchestrator.backlog import Backlog
-from pyswarm.orchestrator.fit import may_fit_otherwise, meets
+from pyswarm.orchestrator.fit import may_change_fit, meets_constraints
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.replicated import WRITES_PER_TASK
 from pyswarm.orchestrator.runs import Run, SlotState, slot_state
@@ -72,7 +72,7 @@ class Jobs:
                 self._on_task(change.old, change.new)
             elif change.kind == "service":
                 self._on_service(change.old, change.new)
-            elif change.kind == "node" and may_fit_otherwise(change.old, change.new):
+            elif change.kind == "node" and may_change_fit(change.old, change.new):
                 for service_id in self._global:
                     self._queue_node(service_id, change.id)
         while (due := self._due.first()) is not None:
@@ -127,7 +127,7 @@ class Jobs:
             self._nodes[service_id].add(node_id)
 
     def _reconcile(self, tx: Transaction, service: Service, rng: Rng) -> bool:
-        """Create the tasks that a job needs now; False if the turn is full."""
+        """Create the tasks that a job needs now. Return False if the turn is full."""
         if has_never_run(service):
             return True
         if isinstance(service.spec.mode, ReplicatedJob):
@@ -267,7 +267,7 @@ def _takes_jobs(node: Node, service: Service) -> bool:
     return (
         node.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
-        and meets(node, service.spec.task.placement.constraints)
+        and meets_constraints(node, service.spec.task.placement.constraints)
     )
 
 

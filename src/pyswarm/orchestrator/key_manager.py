@@ -1,4 +1,4 @@
-"""The secret that the nodes of encrypted networks share, which is replaced at intervals.
+"""Rotates the secret that the nodes of encrypted networks share.
 
 The secret is derived from a key that only managers have and from the number of the interval,
 counted from the Unix epoch. So the store needs only that number, and no further secret.
@@ -17,7 +17,7 @@ INTERVAL_S = 12 * 3600.0  # as in Swarm
 
 
 class KeyManager:
-    """Begins each new interval while there are encrypted networks."""
+    """Starts a new key interval on schedule, as long as there are encrypted networks."""
 
     __slots__ = ("_encrypted", "_until")
     watches: frozenset[str] = frozenset({"swarm", "network"})

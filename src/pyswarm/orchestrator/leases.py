@@ -2,10 +2,10 @@
 
 A request that creates a network or publishes a port needs to know what is free. The leader
 therefore keeps :class:`Leases` for its whole term, rather than reading every network for each
-request. They are a cache, updated only from the open transaction's log of writes: before they
-answer they catch up with that log, and when a request is rolled back, so are its leases
-(``Transaction.follow``). Pool and ids share one undo journal for this. Choosing a subnet leases
-nothing; writing the network does.
+request. The leases are a cache that is updated only from the write log of the open transaction.
+They catch up with that log before each query, and are rolled back with a request
+(``Transaction.follow``). The address pool and the VXLAN ids share one undo journal for this.
+Choosing a subnet leases nothing; writing the network does.
 
 When a new turn begins, the last one was either committed or dropped. The version that the new turn
 is based on tells which, and the leases of a dropped turn are undone.
@@ -58,7 +58,7 @@ class Leases:
 
     @classmethod
     def rebuild(cls, view: Reader) -> Leases:
-        """Lease what the objects of ``view`` use.
+        """Lease the subnets, ids and ports that the objects of ``view`` use.
 
         An open transaction is followed from its start, since it may be rolled back to there.
         """
@@ -118,14 +118,15 @@ class Leases:
     # -- following the open transaction
 
     def follow(self, tx: Transaction) -> None:
-        """Apply what ``tx`` has written so far, after keeping or undoing the turn before it."""
+        """Apply the writes of ``tx`` so far, after keeping or undoing those of the previous
+        turn."""
         if tx is not self._tx:
             self._end(tx)
             self._begin(tx)
         self._catch_up(tx)
 
     def undo(self, tx: Transaction, mark: int) -> None:
-        """Undo the leases of what ``tx`` wrote after ``mark``, as it was rolled back to there."""
+        """Undo the leases for the writes after ``mark``, to which ``tx`` was rolled back."""
         if tx is not self._tx or mark >= self._position:
             return
         while self._marks and self._marks[-1][0] >= mark:
@@ -151,16 +152,16 @@ class Leases:
     def _catch_up(self, tx: Transaction) -> None:
         for change in tx.changes_since(self._position):
             if change[0] in ("network", "service", "swarm"):
-                self._take_in(self._position, change)
+                self._apply(self._position, change)
             self._position += 1
 
-    def _take_in(self, place: int, change: Change) -> None:
+    def _apply(self, place: int, change: Change) -> None:
         mark = len(self._journal)
         self._on_change(change.kind, change.old, change.new)
         if len(self._journal) > mark:
             self._marks.append((place, mark))
 
-    # -- what changed
+    # -- handling changes
 
     def _on_change(self, kind: str, old: Any, new: Any) -> None:
         if kind == "service":

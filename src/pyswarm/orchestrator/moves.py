@@ -22,7 +22,7 @@ from pyswarm.model.defaults import restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.orchestrator.approval import for_successor
+from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.rollout import settings
@@ -95,7 +95,7 @@ class Moves:
         if task.service_id:
             self._due.add(task.service_id)
             if is_wanted(task):
-                self._keep(task)
+                self._keep_watching(task)
 
     # -- one service
 
@@ -109,32 +109,32 @@ class Moves:
             if task.takes_over:
                 self._take_over(tx, service, task)
         tasks.sort(key=lambda task: (task.slot, task.id))
-        coming = sum(_is_coming(task) for task in tasks)
+        coming = sum(_is_pending_successor(task) for task in tasks)
         limit = settings(service).parallelism or len(tasks)
         for task in tasks:
             current = tx.task(task.id)
             if current is None or not is_wanted(current) or has_ended(current):
                 continue
             if _is_replaced(tx, current):
-                self._keep(current)
+                self._keep_watching(current)
             elif waits_for_successor(tx, service, current, tx.node(current.node_id)):
-                self._keep(current)
+                self._keep_watching(current)
                 _replace_drained(tx, service, current, now, rng)
             elif current.move_to:
-                self._keep(current)
+                self._keep_watching(current)
                 if before := successors(tx, current):
                     _end_if_failed(tx, before[-1])
                 elif coming < limit and not is_updating(service):
                     coming += 1
                     _move(tx, service, current, rng)
 
-    def _keep(self, task: Task) -> None:
-        """Go on watching a task, without checking it again now."""
+    def _keep_watching(self, task: Task) -> None:
+        """Continue watching a task, without checking it again now."""
         self._leaving.setdefault(task.service_id, {})[task.id] = None
 
     def _take_over(self, tx: Transaction, service: Service, task: Task) -> None:
-        """Shut the old task down if its successor runs, or the successor if it has no place and the
-        old task need not move any more."""
+        """Shut the old task down if its successor runs. Shut the successor down instead if it is
+        unplaced and the old task no longer has to move."""
         old = tx.task(task.takes_over)
         if task.state < TaskState.RUNNING:
             is_needed = (
@@ -143,8 +143,8 @@ class Moves:
                 or bool(old.move_to)
                 or waits_for_successor(tx, service, old, tx.node(old.node_id))
             )
-            if is_needed or (task.state is not TaskState.NEW and _has_place(tx, task)):
-                self._keep(task)
+            if is_needed or (task.state is not TaskState.NEW and _is_placeable(tx, task)):
+                self._keep_watching(task)
             else:
                 reason = because("move-failed", task.service_name, task.slot)
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
@@ -160,7 +160,8 @@ def _may_drain(change: Change) -> bool:
 
 
 def _was_drained(change: Change) -> bool:
-    """Return whether a node takes tasks again, so that those which waited to leave may stay."""
+    """Return whether a drained node accepts tasks again, so that tasks which were waiting to leave
+    it may stay."""
     return change.old is not None and is_invalid_node(change.old)
 
 
@@ -193,7 +194,7 @@ def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, 
     delay = restart_delay(task.spec.restart, failed) if before else 0.0
     successor = new_task(
         tx,
-        for_successor(service, task, tx),
+        service_for_successor(service, task, tx),
         rng,
         slot=task.slot,
         desired=TaskState.READY,
@@ -205,8 +206,8 @@ def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, 
     tx.create(successor, because("drained", task.node_id))
 
 
-def _is_coming(task: Task) -> bool:
-    """Return whether the task is to take over from another one, and does not run yet."""
+def _is_pending_successor(task: Task) -> bool:
+    """Return whether the task is a successor that does not run yet."""
     return bool(task.takes_over) and task.state < TaskState.RUNNING
 
 
@@ -217,14 +218,14 @@ def is_updating(service: Service) -> bool:
 
 def _move(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
     """Give a marked task its successor."""
-    service = for_successor(service, task, tx)
+    service = service_for_successor(service, task, tx)
     successor = new_task(
         tx, service, rng, slot=task.slot, node_id=task.move_to, takes_over=task.id, succeeds=[task]
     )
     tx.create(successor, because("rebalanced", task.node_id))
 
 
-def _has_place(tx: Reader, task: Task) -> bool:
+def _is_placeable(tx: Reader, task: Task) -> bool:
     """Return whether the task has a node, or may get the one that it was created for."""
     if task.state > TaskState.PENDING:
         return True
@@ -233,7 +234,7 @@ def _has_place(tx: Reader, task: Task) -> bool:
 
 def _end_if_failed(tx: Transaction, last: Task) -> None:
     """End the rebalance if the successor of a marked task has failed, or found no room."""
-    if has_ended(last) or not is_wanted(last) or not _has_place(tx, last):
+    if has_ended(last) or not is_wanted(last) or not _is_placeable(tx, last):
         if is_wanted(last):
             reason = because("move-failed", last.service_name, last.slot)
             tx.update(with_desired(last, TaskState.SHUTDOWN), reason)

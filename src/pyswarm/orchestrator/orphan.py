@@ -26,8 +26,8 @@ REMOVED_MESSAGE = "Task belonged to a node that has been deleted"
 
 
 class Orphans:
-    """Gives up on nodes with a lasting outage, and on the tasks of nodes that were removed or have
-    been down too long."""
+    """Marks nodes with a lasting outage as down, and orphans the tasks of nodes that were removed
+    or have been down too long."""
 
     __slots__ = ("_deadlines", "_due")
     watches: frozenset[str] = frozenset({"node"})
@@ -84,7 +84,7 @@ class Orphans:
 
 
 def orphan_tasks(tx: Transaction, node_id: str, *, is_removed: bool) -> bool:
-    """Mark the node's tasks as orphaned; False if the turn is full."""
+    """Mark the node's tasks as orphaned. Return False if the turn is full."""
     reason = because("node-removed" if is_removed else "orphaned", node_id)
     for task in tx.tasks_of_node(node_id):
         if not may_hold_node(task):

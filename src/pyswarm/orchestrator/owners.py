@@ -1,11 +1,11 @@
-"""Removes what a controller created, once the object that owns it is gone.
+"""Garbage-collects the objects that a controller created, once their owner is gone.
 
-Services and objects go at once. A secret, config or network stays for as long as a service or task
-uses it, and is tried again whenever one of those changes.
+Services and application objects are removed at once. A secret, config or network stays for as long
+as a service or task uses it, and its removal is retried whenever one of those changes.
 
-The ``owner`` of what has to stay becomes the name of its former owner, ``Kind/name``. An object
-that is created under that name inherits it. Its controller would otherwise find and rely on
-something that is about to disappear.
+If an object has to stay, its ``owner`` field is set to the name of its former owner, ``Kind/name``.
+A new object with that name inherits it. The new object's controller would otherwise find and rely
+on something that is about to disappear.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from pyswarm.store import Changes, Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS
 
 OWNER_KINDS = ("resource", "lock")
-"""An owner is an application's object, or a lock, whose lease then limits what it owns."""
+"""An owner is an application's object or a lock. A lock's objects live only as long as its
+lease."""
 
 
 def owner_exists(view: Reader, owner: str) -> bool:
@@ -55,7 +56,7 @@ class OwnedObjects:
             for one in view.all(kind):
                 if one.owner and not owner_exists(view, one.owner):
                     name = made._ownerless[kind, one.id] = one.owner if "/" in one.owner else ""
-                    made._is_due |= _is_removable(view, kind, one) or bool(_heir(view, name))
+                    made._is_due |= _is_removable(view, kind, one) or bool(_new_owner(view, name))
         return made
 
     def wake_at(self) -> float | None:
@@ -63,7 +64,7 @@ class OwnedObjects:
         return 0.0 if self._is_due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng) -> None:
-        """Note what removed objects owned, and remove as much of it as possible."""
+        """Record the objects whose owners were removed, and remove as many of them as possible."""
         for change in changed:
             if change[2] is None and change[0] in OWNER_KINDS:
                 self._note(tx, change[1])
@@ -71,7 +72,7 @@ class OwnedObjects:
         while self._ownerless and self._collect(tx):
             pass
         if not self._is_due:
-            self._bequeath(tx)
+            self._transfer_ownership(tx)
 
     def _note(self, tx: Transaction, owner: Resource | Lock) -> None:
         name = owner.spec.name if isinstance(owner, Resource) else ""
@@ -83,7 +84,7 @@ class OwnedObjects:
         """Make one pass; return whether another one may find more."""
         mark = tx.mark()
         for (kind, id), name in list(self._ownerless.items()):
-            one, heir = tx.get(kind, id), _heir(tx, name)
+            one, heir = tx.get(kind, id), _new_owner(tx, name)
             if one is None:
                 del self._ownerless[kind, id]
             elif heir is not None and heir.version < tx.version:
@@ -107,10 +108,11 @@ class OwnedObjects:
         if tx.get(kind, one.id) is None:
             self._note(tx, one)
 
-    def _bequeath(self, tx: Transaction) -> None:
-        """Give what has to stay to its heir, or leave it for a future one."""
+    def _transfer_ownership(self, tx: Transaction) -> None:
+        """Transfer each object that has to stay to the new owner with the same name, or leave it
+        for a future one."""
         for (kind, id), name in list(self._ownerless.items()):
-            one, heir = tx.get(kind, id), _heir(tx, name)
+            one, heir = tx.get(kind, id), _new_owner(tx, name)
             if not name or (heir is None and one.owner == name):
                 continue
             if tx.room <= 0:
@@ -123,7 +125,7 @@ class OwnedObjects:
                 del self._ownerless[kind, id]
 
 
-def _heir(view: Reader, name: str) -> Resource | None:
+def _new_owner(view: Reader, name: str) -> Resource | None:
     """Return the object that now has the name of a removed one."""
     heir: Resource | None = view.by_name("resource", name) if name else None
     return heir

@@ -14,7 +14,7 @@ from pyswarm.env import Rng
 from pyswarm.model import Task, replace
 from pyswarm.model.policies import policy_of, with_slot_nodes
 from pyswarm.model.states import TaskOrigin, TaskState
-from pyswarm.orchestrator.approval import for_successor
+from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import is_wanted, new_task
 from pyswarm.scheduler import Scheduler
@@ -43,7 +43,7 @@ def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) ->
 class Placer:
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
-    __slots__ = ("scheduler", "_upgraded_in")
+    __slots__ = ("_upgraded_in", "scheduler")
     watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -136,7 +136,7 @@ def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
     if service is not None and not any(map(is_wanted, siblings)):  # an update may have added one
         successor = new_task(
             tx,
-            for_successor(service, task, tx),
+            service_for_successor(service, task, tx),
             rng,
             slot=task.slot,
             desired=TaskState.READY,

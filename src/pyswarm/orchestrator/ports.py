@@ -30,26 +30,28 @@ ServiceKey = tuple[float, str]  # a service: its creation time and id
 class PublishedPorts:
     """An index from port to the services that publish or request it, the oldest first."""
 
-    __slots__ = ("_by",)
+    __slots__ = ("_services_by_port",)
 
     def __init__(self) -> None:
-        self._by: dict[PortUse, list[ServiceKey]] = {}
+        self._services_by_port: dict[PortUse, list[ServiceKey]] = {}
 
-    def move(self, who: ServiceKey, before: Sequence[PortUse], after: Sequence[PortUse]) -> None:
+    def move(
+        self, service_key: ServiceKey, before: Sequence[PortUse], after: Sequence[PortUse]
+    ) -> None:
         """Replace the ports of a service, ``before``, by ``after``."""
         for use in before:
             if use not in after:
-                holders = self._by[use]
-                del holders[bisect_left(holders, who)]
+                holders = self._services_by_port[use]
+                del holders[bisect_left(holders, service_key)]
                 if not holders:
-                    del self._by[use]
+                    del self._services_by_port[use]
         for use in after:
             if use not in before:
-                insort(self._by.setdefault(use, []), who)
+                insort(self._services_by_port.setdefault(use, []), service_key)
 
-    def other(self, use: PortUse, service_id: str) -> str:
-        """Return the oldest other service than ``service_id`` that publishes this port, or ""."""
-        for _, holder in self._by.get(use, ())[:2]:
+    def other_publisher(self, use: PortUse, service_id: str) -> str:
+        """Return the oldest service other than ``service_id`` that publishes this port, or ""."""
+        for _, holder in self._services_by_port.get(use, ())[:2]:
             if holder != service_id:
                 return holder
         return ""
@@ -83,9 +85,9 @@ def check_ports(
         if not port.published_port:
             continue
         key = _key(port)
-        if holder := published.other((*key, True), service_id):
+        if holder := published.other_publisher((*key, True), service_id):
             raise PortInUse(key[1], key[0], _name(reader, holder), holder)
-        if is_ingress(port) and (holder := published.other((*key, False), service_id)):
+        if is_ingress(port) and (holder := published.other_publisher((*key, False), service_id)):
             raise PortInUse(key[1], key[0], _name(reader, holder), holder, "host")
 
 
@@ -125,7 +127,7 @@ class IngressPorts:
         if endpoint is None:
             return
         holder = Holder(service.spec.name, service.id)
-        asked = _asked(service)
+        asked = _requested_ports(service)
         keys = tuple([key for port in endpoint.ports if (key := _key(port)) in asked])
         for protocol, number in keys:
             self._leases.allocate(protocol, number, holder=holder)
@@ -176,13 +178,13 @@ class IngressPorts:
         self._note(service.id, age, wanted, given)
         return given
 
-    def give_up(self, service: Service) -> bool:
+    def release_unused(self, service: Service) -> bool:
         """Free the ports that the service's spec does not ask for any more, so that another service
-        can have them in the same turn. True if there were any."""
+        can have them in the same turn. Return whether there were any."""
         held = self._held.get(service.id, ())
         if not held:
             return False
-        asked = _asked(service)
+        asked = _requested_ports(service)
         kept = tuple([key for key in held if key in asked])
         for key in held:
             if key not in kept:
@@ -191,7 +193,7 @@ class IngressPorts:
         return len(kept) < len(held)
 
     def release(self, service_id: str) -> bool:
-        """Free the ports of a deleted service. True if it had any."""
+        """Free the ports of a deleted service. Return whether it had any."""
         held = self._held.pop(service_id, ())
         for key in held:
             self._leases.release(*key)
@@ -218,7 +220,7 @@ class IngressPorts:
             self._leases.search_after(protocol, recent.last() or DYNAMIC_LOW - 1)
 
 
-def _asked(service: Service) -> set[PortKey]:
+def _requested_ports(service: Service) -> set[PortKey]:
     """Return the ingress ports that a service's spec names, or that it was given and may keep."""
     uses = published_ports(service)
     return {(protocol, number) for protocol, number, ingress in uses if ingress}

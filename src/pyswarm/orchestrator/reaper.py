@@ -168,7 +168,7 @@ def history_limit(reader: Reader, service: Service) -> int | None:
 
 
 def _trim_slot(tx: Transaction, name: SlotName) -> bool:
-    """Delete a slot's history beyond its limit; False if the turn is full."""
+    """Delete a slot's history beyond its limit. Return False if the turn is full."""
     service = tx.service(name[0])
     tasks = tasks_of_slot(tx, service, *name[1:]) if service is not None else []
     if len(tasks) < 2 or service is None:

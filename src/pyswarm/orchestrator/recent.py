@@ -1,4 +1,4 @@
-"""The address or port of the most recently created object that holds one.
+"""Tracks the address or port of the most recently created object that holds one.
 
 The search for a free address or port continues after the last one allocated. That position is not
 stored: it follows from what the newest remaining holder has, so every manager derives the same one.

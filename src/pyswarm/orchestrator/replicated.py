@@ -1,4 +1,4 @@
-"""Replicated services: as many live slots as the service has replicas.
+"""Keeps as many live slots for each replicated service as it has replicas.
 
 A service is reconciled when it changed, or when one of its slots may have died. A slot is alive
 while :func:`~pyswarm.orchestrator.task.updatable` finds a task in it. If there are too few live
@@ -93,7 +93,7 @@ def _may_kill_slot(tx: Transaction, change: Change) -> bool:
 
 
 def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
-    """Bring one service to its number of slots; False if the turn is full."""
+    """Bring one service to its number of slots. Return False if the turn is full."""
     assert isinstance(service.spec.mode, ReplicatedMode)
     need = service.spec.mode.replicas
     slots: dict[int, list[Task]] = {}
@@ -104,7 +104,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     running = TaskState.RUNNING
     for slot in sorted(slots):
         tasks = slots[slot]
-        if len(tasks) == 1 and tasks[0].desired_state <= running:  # most slots, without a call
+        # The common case, handled without a call.
+        if len(tasks) == 1 and tasks[0].desired_state <= running:
             alive[slot] = tasks
         elif living := updatable(tasks, service):
             alive[slot] = living
@@ -114,7 +115,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     if (missing := need - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
         done = _create(tx, service, _free_slots(alive, min(missing, allowed)), rng) == missing
-        numbers = list(alive)  # sorted, so this counts the free slots below each dead one:
+        # The numbers are sorted, so bisection counts the free slots below each dead one.
+        numbers = list(alive)
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}
         # A dead slot that is about to be filled keeps its history.
         dead = {slot: tasks for slot, tasks in dead.items() if free_before[slot] >= missing}
@@ -147,7 +149,8 @@ def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> in
 def _remove(
     tx: Transaction, slots: dict[int, list[Task]], code: str, count: int | None = None
 ) -> bool:
-    """Remove all tasks of these slots, at once where none can be running; False if turn is full."""
+    """Remove all tasks of these slots. Tasks that cannot be running are deleted at once. Return
+    False if the turn is full."""
     for slot, tasks in slots.items():
         reason = because(code, slot if count is None else count)
         for task in tasks:

@@ -7,10 +7,10 @@ delay is over and the old task has stopped. It does not wait for a task on a dea
 task longer than a minute after the successor was created or taken over by an update.
 
 All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the end of the delay, and
-``replaces`` is the task to wait for. The slot keeps its room meanwhile (``kept_room``).
-A successor that ends while it waits gets its own successor
-only when its delay is over, so a crash loop keeps to the delay. Attempts are counted from the tasks
-in the store that ended by themselves, so a drain or the loss of a node uses up none.
+``replaces`` is the task to wait for. The slot keeps its reserved resources meanwhile
+(``kept_room``). A successor that ends while it waits gets its own successor only when its delay is
+over, so a crash loop respects the delay. Attempts are counted from the tasks in the store that
+ended by themselves, so a drain or the loss of a node uses up none.
 
 The first tasks of a service that starts after others wait in the same way (``depends_on``).
 
@@ -30,11 +30,11 @@ from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
-from pyswarm.orchestrator.approval import for_successor
+from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.depends_on import awaited_services
-from pyswarm.orchestrator.fit import meets, neighbours_fit
+from pyswarm.orchestrator.fit import meets_constraints, neighbours_fit
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap
 from pyswarm.orchestrator.task import (
@@ -47,7 +47,7 @@ from pyswarm.orchestrator.task import (
     is_unplaced,
     is_wanted,
     new_task,
-    room_to_keep,
+    resources_to_keep,
     should_restart,
     tasks_of_slot,
     waits_for_successor,
@@ -60,14 +60,15 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 class Restarts:
     """Replaces ended tasks by the restart policy, and starts their successors in time."""
 
-    __slots__ = ("_check", "_delays", "_held", "_waiting")
+    __slots__ = ("_delays", "_to_check", "_waiting", "_waiting_for_service")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
-        self._check: Backlog[str] = Backlog()  # tasks to check
+        self._to_check: Backlog[str] = Backlog()  # tasks to check
         self._delays: Deadlines[str] = Deadlines()  # by task id
         self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
-        self._held: dict[str, dict[str, None]] = {}  # service -> tasks that start after it
+        # Service -> tasks that start after it.
+        self._waiting_for_service: dict[str, dict[str, None]] = {}
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Restarts:
@@ -75,12 +76,12 @@ class Restarts:
         self = cls()
         for task in view.tasks():
             if _needs_check(task, view):
-                self._check.add(task.id)
+                self._to_check.add(task.id)
         return self
 
     def wake_at(self) -> float | None:
         """Return the end of the next delay; 0.0 while work is left from the last turn."""
-        return 0.0 if self._check else self._delays.next()
+        return 0.0 if self._to_check else self._delays.next()
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Check the tasks that changed, whose node changed, or whose delay is over."""
@@ -89,11 +90,11 @@ class Restarts:
                 self._on_task(tx, change)
             elif change.kind == "node":
                 self._on_node(tx, change)
-            elif change.kind == "service" and self._held:
-                self._check.update(self._held.pop(change.id, ()))
+            elif change.kind == "service" and self._waiting_for_service:
+                self._to_check.update(self._waiting_for_service.pop(change.id, ()))
         for due in self._delays.pop_due(now):
-            self._check.add(due)
-        while self._check and tx.room > 0 and (task_id := self._check.pop()) is not None:
+            self._to_check.add(due)
+        while self._to_check and tx.room > 0 and (task_id := self._to_check.pop()) is not None:
             task = tx.task(task_id)
             if task is not None and task.desired_state <= TaskState.COMPLETE:
                 self._check_task(tx, task, now, rng)
@@ -101,14 +102,15 @@ class Restarts:
     def _on_task(self, tx: Transaction, change: Change) -> None:
         old: Task | None = change.old
         new: Task | None = change.new
-        if self._held and new is not None:
-            self._check.update(self._held.pop(new.service_id, ()))
+        if self._waiting_for_service and new is not None:
+            self._to_check.update(self._waiting_for_service.pop(new.service_id, ()))
         if old is not None and old.desired_state is TaskState.READY:
-            for waiting in self._held.values():  # it is checked below if it still waits
+            # It is checked below if it still waits.
+            for waiting in self._waiting_for_service.values():
                 waiting.pop(old.id, None)
         if new is None or has_stopped(new, tx):
             gone = change.id
-            self._check.update(self._waiting.pop(gone, ()))
+            self._to_check.update(self._waiting.pop(gone, ()))
         if new is None or new.desired_state > TaskState.COMPLETE:
             self._delays.discard(change.id)
             return
@@ -116,7 +118,7 @@ class Restarts:
         moved = old is None or (old.node_id, old.desired_state) != (new.node_id, new.desired_state)
         misplaced = moved and new.node_id and is_invalid_node(tx.node(new.node_id))
         if has_ended(new) or new.desired_state is TaskState.READY or misplaced:
-            self._check.add(new.id)
+            self._to_check.add(new.id)
 
     def _on_node(self, tx: Transaction, change: Change) -> None:
         old: Node | None = change.old
@@ -128,9 +130,9 @@ class Restarts:
             return
         for task in tx.tasks_of_node(change.id):
             if not _is_over(task):
-                self._check.add(task.id)
+                self._to_check.add(task.id)
             if task.id in self._waiting and has_stopped(task, tx):
-                self._check.update(self._waiting.pop(task.id))
+                self._to_check.update(self._waiting.pop(task.id))
 
     def _check_task(self, tx: Transaction, task: Task, now: float, rng: Rng) -> None:
         """Start the task, restart it, or set a deadline to check it again."""
@@ -153,7 +155,7 @@ class Restarts:
         if service is not None and service.after:
             if others := awaited_services(tx, service):
                 for other in others:
-                    self._held.setdefault(other, {})[task.id] = None
+                    self._waiting_for_service.setdefault(other, {})[task.id] = None
                 return False
             tx.update(replace(service, after=()), because("first-start"))
         if now < task.start_after:
@@ -162,7 +164,7 @@ class Restarts:
         old = tx.task(task.replaces) if task.replaces else None
         if old is None or has_stopped(old, tx):
             return True
-        if not is_wanted(old):  # the update of a gang stops it only when its successor has room
+        if not is_wanted(old):  # a gang's update stops it only once its successor fits
             until = _waits_since(task) + OLD_TASK_TIMEOUT
             if now >= until:
                 return True
@@ -182,7 +184,7 @@ class Restarts:
         siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
         if task.job_iteration is not None:
             siblings = [one for one in siblings if one.job_iteration == task.job_iteration]
-        kept_room = room_to_keep(tx, [task])
+        kept_room = resources_to_keep(tx, [task])
         if (existing := _successor(tx, service, siblings)) is not None:
             if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
                 tx.update(replace(existing, kept_room=kept_room), because(*code))
@@ -196,7 +198,7 @@ class Restarts:
         delay = 0.0 if drained else restart_delay(task.spec.restart, failed)
         successor = new_task(
             tx,
-            for_successor(service, task, tx),
+            service_for_successor(service, task, tx),
             rng,
             slot=task.slot,
             node_id=task.node_id if is_pinned(service) else "",
@@ -264,4 +266,4 @@ def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool
     if node.spec.availability is not Availability.ACTIVE or node.state is NodeState.DOWN:
         return False
     constraints = service.spec.task.placement.constraints
-    return meets(node, constraints) and neighbours_fit(view, service, node)
+    return meets_constraints(node, constraints) and neighbours_fit(view, service, node)

@@ -11,10 +11,11 @@ Containers take seconds to replace, so an update notices a version that crashes 
 taken many slots. Processes and functions take milliseconds. An update without a ``delay`` therefore
 puts the first new one on *trial*: it takes no more slots until one has run for a few seconds.
 
-A dirty slot whose task has no place (no node or no address) is UNPLACED. Nothing runs there, so it
-gets a task of the new spec at once, outside ``parallelism``, and the update does not wait for it.
-A busy slot does hold up the update when its new task finds no place: the new spec may fit nowhere,
-and going on would stop every task. If its node was drained or lost, it becomes UNPLACED instead.
+A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
+of the new spec at once, outside ``parallelism``, and the update does not wait for it. A busy slot
+does block the update when its new task cannot be placed, because the new spec may fit nowhere, and
+continuing would stop every task. If its node was drained or lost, the slot becomes UNPLACED
+instead.
 
 All of this is read from the tasks, so a new leader continues where the old one stopped, with the
 same deadlines. A task that this update created has the origin UPDATED, the service's spec version,
@@ -109,7 +110,7 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
 
 
 def _lost_its_node(task: Task, reader: Reader) -> bool:
-    """Return whether a new task has no place because its predecessor's node was drained or lost."""
+    """Return whether a new task is unplaced because its predecessor's node was drained or lost."""
     old = reader.task(task.replaces) if task.state is TaskState.PENDING and task.err else None
     return (
         old is not None and has_stopped(old, reader) and is_invalid_node(reader.node(old.node_id))
@@ -164,7 +165,7 @@ class Rollout:
         self._dirty: dict[Key, None] = {}
         self._unplaced: dict[Key, None] = {}
         for key, tasks in slots.items():
-            self._place(key, tasks, reader)
+            self._classify_slot(key, tasks, reader)
         self._heap = list(self._dirty)
         heapify(self._heap)
 
@@ -183,11 +184,11 @@ class Rollout:
         tasks = reader.tasks_of_slot(self.service.id, *key)
         self._dirty.pop(key, None)
         self._unplaced.pop(key, None)
-        self._place(key, tasks, reader)
+        self._classify_slot(key, tasks, reader)
         if key in self._dirty:
             heappush(self._heap, key)
 
-    def _place(self, key: Key, tasks: list[Task], reader: Reader) -> None:
+    def _classify_slot(self, key: Key, tasks: list[Task], reader: Reader) -> None:
         phase, up_at = self.phase(tasks, reader)
         self.busy.pop(key, None)
         self.up.pop(key, None)
@@ -215,7 +216,7 @@ class Rollout:
         return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
 
     def _trial_ends_at(self, now: float) -> float | None:
-        """Return the end of the trial that holds up dirty slots; None if there is none."""
+        """Return the end of the trial that blocks dirty slots, or None."""
         first = self._trials.next() if self._dirty else None
         return first if first is not None and first > now else None
 
@@ -241,7 +242,7 @@ class Rollout:
         return SlotPhase.SETTLED, 0.0
 
     @property
-    def is_held(self) -> bool:
+    def is_paused_for_approval(self) -> bool:
         """Whether the update takes no more slots until somebody resumes it."""
         return bool(self._pause_after and self._dirty and len(self._new) >= self._pause_after)
 
@@ -277,14 +278,14 @@ class Rollout:
     def next_slot(self, now: float) -> Key | None:
         """Return the lowest dirty slot; None if there is none, or ``parallelism`` is reached.
 
-        If no slot has a place, the first one is taken like a dirty slot, so that the update
+        If all slots are unplaced, the first one is taken like a dirty slot, so that the update
         monitors at least one task of the new spec.
         """
         self._delayed.pop_due(now)
         workers = self.settings.parallelism
         if workers and len(self.busy) + len(self._delayed) >= workers:
             return None
-        if self.is_held or self._trial_ends_at(now) is not None:
+        if self.is_paused_for_approval or self._trial_ends_at(now) is not None:
             return None
         while self._heap:
             if self._heap[0] in self._dirty:
@@ -300,12 +301,12 @@ class Rollout:
     def is_waiting_for_tasks(self) -> bool:
         """Whether the update takes no further slot until a new task has come up."""
         is_full = 0 < self.settings.parallelism <= len(self.busy)
-        return is_full or (self.is_held and bool(self.busy))
+        return is_full or (self.is_paused_for_approval and bool(self.busy))
 
     def is_idle(self, now: float) -> bool:
         """Return whether only the final monitoring period is left, or the one before a pause."""
         self._delayed.pop_due(now)
-        takes_more = self.dirty and not self.is_held
+        takes_more = self.dirty and not self.is_paused_for_approval
         return not takes_more and not self.busy and not len(self._delayed)
 
     def ends_at(self) -> float:
@@ -317,7 +318,7 @@ class Rollout:
         return done + (delay + FINAL_SLACK if delay >= watched else watched)
 
     def wake_at(self, now: float) -> float | None:
-        """Return when the passing of time alone allows the next step."""
+        """Return the time at which the next step becomes possible without any other change."""
         if self.is_idle(now):
             return self.ends_at()
         return self._trial_ends_at(now) or self._delayed.next()

@@ -1,8 +1,9 @@
-"""Jobs on a schedule: which runs are due, and whether they begin or are missed.
+"""Runs jobs on a schedule: decides which runs are due, and whether they start or are missed.
 
 Schedules follow the leader's wall clock, because users mean local time; cluster time may be ahead
-of it. The service records up to when its schedule was carried out, in the same write as the run. So
-a new leader neither repeats a run nor forgets one, and a clock that is set back repeats none.
+of it. The service records the time up to which its schedule was processed, in the same write as the
+run. So a new leader neither repeats a run nor forgets one, and a clock that is set back repeats
+none.
 """
 
 from __future__ import annotations
@@ -26,26 +27,26 @@ from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import has_ended
 from pyswarm.store import Reader, Transaction
 
-LOOKS_MAX = 10
-"""The most jobs that are checked in one step. Each costs up to about ten milliseconds after a long
-time without a leader, when many are due at once."""
+CHECKS_PER_STEP_MAX = 10
+"""The maximum number of jobs that are checked in one step. Each costs up to about ten milliseconds
+after a long time without a leader, when many are due at once."""
 
-AT_ONCE = {"skip": 1, "allow": 50}
+CONCURRENT_RUNS_MAX = {"skip": 1, "allow": 50}
 """How many runs of a job may be in progress at once, by its ``overlap``: if runs never end, their
 number must not grow forever."""
 
-KNOWN_SINCE = 2
-"""The first format that records up to when a schedule was carried out. While a manager runs an
-older version, no job runs on a schedule, and requests that set one are refused."""
+SCHEDULES_FORMAT = 2
+"""The first format that records the time up to which a schedule was processed. While a manager runs
+an older version, no job runs on a schedule, and requests that set one are refused."""
 
-UPGRADED_S = 60.0  # the time between checks of whether all managers are upgraded
+UPGRADE_CHECK_S = 60.0  # the time between checks of whether all managers are upgraded
 
-SET_BACK_S = 60.0
+CLOCK_SET_BACK_S = 60.0
 """A clock that goes back by more than this was set; the schedules are then read again."""
 
-WRONG_S = 86400.0
-"""If a schedule was carried out up to more than a day ahead, a leader's clock was wrong. The
-schedule then starts over from the present, or else the job might not run for years."""
+WRONG_CLOCK_S = 86400.0
+"""If a schedule was processed up to more than a day ahead, a leader's clock was wrong. The schedule
+then starts over from the present, or else the job might not run for years."""
 
 
 class Schedules:
@@ -75,14 +76,14 @@ class Schedules:
 
     def take_due(self, view: Reader, wall: float) -> list[str]:
         """Return the services for which :func:`run_due` has something to write."""
-        if wall < self._seen - SET_BACK_S:
+        if wall < self._seen - CLOCK_SET_BACK_S:
             for service in view.services():
                 self.note(service.id, service)
         self._seen = wall
         found = []
-        for service_id in self._due.pop_due(wall, LOOKS_MAX):
-            if view.swarm.format < KNOWN_SINCE:
-                self._due.set(service_id, wall + UPGRADED_S)
+        for service_id in self._due.pop_due(wall, CHECKS_PER_STEP_MAX):
+            if view.swarm.format < SCHEDULES_FORMAT:
+                self._due.set(service_id, wall + UPGRADE_CHECK_S)
                 continue
             job = view.service(service_id)
             next_at = next_run(job) if job is not None else None
@@ -96,8 +97,8 @@ class Schedules:
 
 
 def is_from_wrong_clock(service: Service, wall: float) -> bool:
-    """Return whether a clock was far ahead when the schedule was last carried out."""
-    return handled_until(service) > wall + WRONG_S
+    """Return whether a clock was far ahead when the schedule was last processed."""
+    return handled_until(service) > wall + WRONG_CLOCK_S
 
 
 def run_due(tx: Transaction, service_id: str, wall: float) -> None:
@@ -115,7 +116,9 @@ def run_due(tx: Transaction, service_id: str, wall: float) -> None:
     at, missed = schedule.due(handled_until(service), wall)
     if at is None and not missed:
         return
-    if at is None or going_on(tx, service) >= AT_ONCE.get(overlap_of(service.spec), inf):
+    if at is None or runs_in_progress(tx, service) >= CONCURRENT_RUNS_MAX.get(
+        overlap_of(service.spec), inf
+    ):
         count = missed + (at is not None)
         status = attrs.evolve(status, missed=status.missed + count, scheduled_until=at or wall)
         reason = because("schedule-late" if at is None else "schedule-busy", count)
@@ -125,7 +128,7 @@ def run_due(tx: Transaction, service_id: str, wall: float) -> None:
     tx.update(replace(service, job_status=status), reason)
 
 
-def going_on(reader: Reader, service: Service) -> int:
+def runs_in_progress(reader: Reader, service: Service) -> int:
     """Return the number of runs with a task that runs, or waits for a node or for its restart."""
     runs = {
         task.job_iteration: None

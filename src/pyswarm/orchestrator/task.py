@@ -26,7 +26,7 @@ from pyswarm.orchestrator.conditions import (
     is_pinned as is_pinned,
     is_unplaced as is_unplaced,
 )
-from pyswarm.orchestrator.fit import meets
+from pyswarm.orchestrator.fit import meets_constraints
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node as is_invalid_node
@@ -146,9 +146,9 @@ def new_task(
     )
 
 
-def room_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
-    """Return the room that a slot keeps for the successor of ``tasks``, which are about to be shut
-    down. A node that is down or drained keeps none."""
+def resources_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
+    """Return the resources that a slot keeps reserved for the successor of ``tasks``, which are
+    about to be shut down. A node that is down or drained keeps none."""
     for task in sorted(tasks, key=is_unplaced):
         room = task.kept_room if is_unplaced(task) else room_of(task)
         is_held = task.desired_state <= TaskState.COMPLETE
@@ -244,7 +244,7 @@ def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
     """
     best: Task | None = None
     for task in slot_tasks:
-        if not may_hold_node(task) or not _is_heard(reader, task):
+        if not may_hold_node(task) or not _is_node_up(reader, task):
             continue
         if best is None or task.state >= best.state:
             best = task
@@ -253,15 +253,15 @@ def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
 
 def has_stopped(task: Task | None, reader: Reader) -> bool:
     """Return whether a successor need not wait for this task any more."""
-    return task is None or not may_hold_node(task) or not _is_heard(reader, task)
+    return task is None or not may_hold_node(task) or not _is_node_up(reader, task)
 
 
 def is_on_down_node(reader: Reader, task: Task) -> bool:
     """Return whether the task's node is down or gone, so that nobody reports the task's end."""
-    return bool(task.node_id) and not _is_heard(reader, task)
+    return bool(task.node_id) and not _is_node_up(reader, task)
 
 
-def _is_heard(reader: Reader, task: Task) -> bool:
+def _is_node_up(reader: Reader, task: Task) -> bool:
     node = reader.node(task.node_id)
     return node is not None and node.state is not NodeState.DOWN
 
@@ -269,9 +269,9 @@ def _is_heard(reader: Reader, task: Task) -> bool:
 class Outdated:
     """Determines which tasks differ from a service's current spec.
 
-    These are not differences: the service's labels, replicas and update settings; a new placement
-    that the task's node still meets; new registry credentials once the task has its image. Each
-    distinct spec is compared once, since the tasks of a service share theirs.
+    A task is not outdated by a change of the service's labels, replicas or update settings, by a
+    new placement that its node still meets, or by new registry credentials once it has its image.
+    Each distinct spec is compared once, since the tasks of a service share theirs.
     """
 
     __slots__ = ("_endpoint", "_known", "service")
@@ -292,7 +292,9 @@ class Outdated:
         if difference == self.PLACEMENT:
             node = reader.node(task.node_id) if task.node_id else None
             # As in Swarm, a task that still fits stays, even if other constraints changed.
-            return node is None or not meets(node, service.spec.task.placement.constraints)
+            return node is None or not meets_constraints(
+                node, service.spec.task.placement.constraints
+            )
         has_image = TaskState.READY <= task.state <= TaskState.RUNNING
         if difference == self.DIFFERENT or (difference == self.CREDENTIALS and not has_image):
             return True

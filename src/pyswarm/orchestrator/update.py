@@ -47,17 +47,19 @@ from pyswarm.orchestrator.task import (
     missing_file,
     new_task,
     predecessor,
-    room_to_keep,
+    resources_to_keep,
     slot_key,
     with_desired,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
-REFUSAL_CHARACTERS_MAX = 500  # of the reason for a refused rollback, in the update's status
+# The maximum length of a refused rollback's reason in the update's status.
+REFUSAL_CHARACTERS_MAX = 500
 
 AdmitRollback = Callable[[Transaction, Service], Service]
-"""Returns the service with its previous spec as admission wants it, or raises a ``SwarmError``."""
+"""Returns the service with its previous spec as changed by admission, or raises a
+``SwarmError``."""
 
 
 def admit_unchanged(tx: Transaction, service: Service) -> Service:
@@ -68,7 +70,7 @@ def admit_unchanged(tx: Transaction, service: Service) -> Service:
 class Updates:
     """Replaces outdated tasks by tasks of their service's current spec."""
 
-    __slots__ = ("_admit", "_deadlines", "_due", "_unread", "_rollouts", "_touched")
+    __slots__ = ("_admit", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
@@ -111,7 +113,7 @@ class Updates:
             if self._reconcile_service(tx, service_id, now, rng):
                 del self._due[service_id]
 
-    # -- what changed
+    # -- handling changes
 
     def _on_service(self, change: Change) -> None:
         new: Service | None = change.new
@@ -122,7 +124,7 @@ class Updates:
         if rollout is not None and _is_same_update(rollout.service, new):
             rollout.service = new
             return
-        if change.old is None or (rollout is None and _is_no_update(change.old, new)):
+        if change.old is None or (rollout is None and _is_ignored_change(change.old, new)):
             return  # a new service has only one spec; other tasks were compared before
         self._unread[new.id] = self._due[new.id] = None
 
@@ -161,7 +163,7 @@ class Updates:
             service = tx.service(task.service_id)
             if service is None or is_job(service) or service.update_status is not None:
                 continue
-            if task.spec_version != service.spec_version and _may_count(tx, task, service):
+            if task.spec_version != service.spec_version and _represents_slot(tx, task, service):
                 self._unread[service.id] = self._due[service.id] = None
 
     def _touch(self, task: Task) -> None:
@@ -179,7 +181,7 @@ class Updates:
     # -- one service
 
     def _reconcile_service(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> bool:
-        """Reconcile one service; False if the turn is full."""
+        """Reconcile one service. Return False if the turn is full."""
         service = tx.service(service_id)
         if service is None or is_job(service):
             self._forget(service_id)
@@ -236,7 +238,7 @@ class Updates:
                 if status is not None:
                     _complete(tx, service, status, now)
                 return None
-            rollout = Rollout(_started(tx, service, rollout.dirty, now), tx)
+            rollout = Rollout(_record_start(tx, service, rollout.dirty, now), tx)
         self._rollouts[service.id] = rollout
         return rollout
 
@@ -247,8 +249,8 @@ class Updates:
         if wake is not None and wake <= now and rollout.is_idle(now):
             status = service.update_status
             assert status is not None
-            if rollout.is_held:
-                _hold(tx, rollout, status, now)
+            if rollout.is_paused_for_approval:
+                _pause_for_approval(tx, rollout, status, now)
             else:
                 _complete(tx, service, status, now)
             self._rollouts.pop(service.id)
@@ -259,15 +261,15 @@ class Updates:
             self._deadlines.discard(service.id)
 
 
-def _may_count(reader: Reader, task: Task, service: Service) -> bool:
-    """Return whether a task may stand for its slot. An ended one does if it is not restarted; that
-    of a global service counts again if its node now fits."""
+def _represents_slot(reader: Reader, task: Task, service: Service) -> bool:
+    """Return whether a task may represent its slot. An ended task does so if it is not restarted.
+    The ended task of a global service counts again if its node now fits."""
     if is_wanted(task) or is_global(service):
         return True
     return task in live_tasks(reader.tasks_of_slot(service.id, *slot_key(task)), service, reader)
 
 
-def _is_no_update(old: Service, new: Service) -> bool:
+def _is_ignored_change(old: Service, new: Service) -> bool:
     """Return whether updates ignore this change of a service, such as one of its endpoint or of
     its number of replicas."""
     if old.update_status is not new.update_status:
@@ -298,7 +300,7 @@ def _is_equivalent(old: Node, new: Node) -> bool:
     )
 
 
-def _started(tx: Transaction, service: Service, slots: int, now: float) -> Service:
+def _record_start(tx: Transaction, service: Service, slots: int, now: float) -> Service:
     """Record the start of an update in the service."""
     status = service.update_status
     if status is None:
@@ -307,7 +309,9 @@ def _started(tx: Transaction, service: Service, slots: int, now: float) -> Servi
     return tx.update(replace(service, update_status=status), because("update-started", slots))
 
 
-def _hold(tx: Transaction, rollout: Rollout, status: UpdateStatus, now: float) -> None:
+def _pause_for_approval(
+    tx: Transaction, rollout: Rollout, status: UpdateStatus, now: float
+) -> None:
     """Pause the update until somebody resumes it or rolls it back."""
     done, left = len(rollout.up), rollout.dirty
     message = f"update paused after {done} of {done + left} slots, to be resumed or rolled back"
@@ -405,7 +409,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         return
     reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
-    # An old task without a place serves nobody, and would compete with the new one for room.
+    # An unplaced old task serves no traffic, and would compete with the new one for resources.
     replaced = list(filter(is_unplaced, found)) if start_first else found
     waits_for = "" if start_first else predecessor(tasks, tx)
     stops_only_with_room = _stops_only_with_room(tx, service)
@@ -423,7 +427,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         start_after=now,
         replaces=waits_for,
         succeeds=list(filter(is_wanted, found)),
-        kept_room=room_to_keep(tx, replaced),
+        kept_room=resources_to_keep(tx, replaced),
     )
     tx.create(new, reason)
     if stops_only_with_room:
@@ -432,7 +436,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
 
 
 def _stops_only_with_room(view: Reader, service: Service) -> bool:
-    """Return whether an old task runs on until its successor is certain of its room."""
+    """Return whether an old task keeps running until its successor has a node or a reservation."""
     is_gang = policy_of(service.spec).is_gang
     return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
 
@@ -452,7 +456,7 @@ def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> 
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
-    """Let a slot that waits for a place go on waiting with the new spec."""
+    """Replace the task of an unplaced slot by one with the new spec."""
     tasks = tx.tasks_of_slot(service.id, *key)
     stopping = predecessor(tasks, tx)
     desired = TaskState.READY if stopping else TaskState.RUNNING
@@ -466,7 +470,7 @@ def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> 
         desired=desired,
         replaces=stopping,
         succeeds=old,
-        kept_room=room_to_keep(tx, old),
+        kept_room=resources_to_keep(tx, old),
     )
     tx.create(new, because("update-slot", key[0] or key[1]))
     _stop(tx, old, new)
@@ -507,7 +511,7 @@ def _stop(tx: Transaction, tasks: list[Task], successor: Task) -> None:
 def _count_failures(
     tx: Transaction, rollout: Rollout, keys: dict[Key, None], admit: AdmitRollback
 ) -> bool:
-    """Record new failures and act on them; False if the update does not continue."""
+    """Record new failures and act on them. Return False if the update does not continue."""
     service = rollout.service
     status = service.update_status
     assert status is not None

@@ -66,14 +66,14 @@ class WorkQueue:
         return now - next(iter(self._ready.values()), now)
 
     def changed(self, id: str, now: float) -> None:
-        """Ask for a call because the object has changed. This ends its back-off, because the change
-        may be the fix."""
+        """Schedule a call because the object has changed. This ends its back-off, because the
+        change may be the fix."""
         self._failures.pop(id, None)
         self._add(id, now)
 
     def related_changed(self, id: str, source: str, now: float) -> None:
-        """Ask for a call because something that the object owns or watches has changed. ``source``
-        names the sort of change."""
+        """Schedule a call because something that the object owns or watches has changed. ``source``
+        names the kind of change."""
         if id in self._busy or (failures := self._failures.get(id)) is None:
             self._add(id, now, source)
             return
@@ -105,7 +105,7 @@ class WorkQueue:
         return id
 
     def put_back(self, id: str, now: float) -> None:
-        """Queue an object again that was taken but got no call, unless it has been removed."""
+        """Requeue an object that was taken but got no call, unless it has been removed."""
         if self._busy.pop(id, None) is not None:
             self._add(id, now)
 

@@ -55,15 +55,15 @@ class RaftConfig:
     max_append_bytes: int = _number(256 * 1024)
     """Entries are gathered in one append up to this size (and always at least one entry)."""
     max_inflight_appends: int = _number(64)
-    """The most unanswered appends to one follower. Together with ``max_append_bytes`` it limits the
-    memory and traffic that a slow follower costs (dissertation, 10.2)."""
+    """The maximum number of unanswered appends to one follower. Together with ``max_append_bytes``
+    it limits the memory and traffic that a slow follower costs (dissertation, 10.2)."""
     max_uncommitted_bytes: int = _number(16 * 1024 * 1024)
-    """The most bytes of uncommitted commands; beyond that ``propose`` raises
+    """The maximum size in bytes of uncommitted commands; beyond that ``propose`` raises
     ``ResourceExhausted``."""
     max_inflight_chunks: int = _number(4)
-    """The most unanswered snapshot chunks to one follower."""
+    """The maximum number of unanswered snapshot chunks to one follower."""
     max_pending_reads: int = _number(65_536)
-    """The most reads that wait for their index; beyond that ``read_index`` raises
+    """The maximum number of reads that wait for their index; beyond that ``read_index`` raises
     ``ResourceExhausted``."""
     pre_vote: bool = True
     """Before raising the term, ask whether the election could be won (PreVote, 9.6)."""
@@ -94,7 +94,7 @@ class RaftConfig:
         return max(0, self.election_timeout_ticks - self.election_timeout_ticks // 8 - 2)
 
 
-def no_command(data: object) -> InvalidArgument:
+def invalid_command_error(data: object) -> InvalidArgument:
     """Return the error for a command that is not bytes, or too large. In the log, it could not be
     sent or written, and no entry after it would ever be committed."""
     if type(data) is not bytes:

@@ -149,7 +149,7 @@ MembershipChange: TypeAlias = AddMember | PromoteMember | DemoteMember | RemoveM
 """A change of the group's configuration."""
 
 
-def changed(configuration: Configuration, change: MembershipChange) -> Configuration:
+def apply_change(configuration: Configuration, change: MembershipChange) -> Configuration:
     """Return ``configuration`` after ``change``.
 
     Raises ``NotFound`` for an unknown member and ``FailedPrecondition`` if no voter would be left.
@@ -166,7 +166,7 @@ def changed(configuration: Configuration, change: MembershipChange) -> Configura
     members = tuple(
         after
         for before in configuration.members
-        if (after := before if before.id != change.id else changed_member(before, change))
+        if (after := before if before.id != change.id else apply_to_member(before, change))
         is not None
     )
     if not any(member.voter for member in members):
@@ -177,7 +177,7 @@ def changed(configuration: Configuration, change: MembershipChange) -> Configura
     return attrs.evolve(configuration, members=members)
 
 
-def changed_member(member: Member, change: MembershipChange) -> Member | None:
+def apply_to_member(member: Member, change: MembershipChange) -> Member | None:
     """Return ``member`` after a change that names it; None if it is removed."""
     if isinstance(change, RemoveMember):
         return None

@@ -1,4 +1,5 @@
-"""The dispatch of messages: first the rules for all roles, then the handler of the role.
+"""Dispatches messages. The rules for all roles are applied first, and then the handler for the
+current role.
 
 :data:`HANDLERS` lists every role with every message. Before it calls a handler, :func:`step` checks
 the message's receiver, its sender's membership and its term (dissertation, 3.3).
@@ -31,7 +32,7 @@ from pyswarm.raft.role import Role
 from pyswarm.raft.state import State
 
 Handler: TypeAlias = Callable[[State, Any], bool | None]
-"""A function that handles a message. It returns True if no Ready is due because of the message."""
+"""A function that handles a message. It returns True if the message makes no Ready necessary."""
 
 
 def ignore(s: State, m: Message) -> None:
@@ -41,16 +42,16 @@ def ignore(s: State, m: Message) -> None:
 def on_heartbeat_reply(s: State, m: HeartbeatReply) -> None:
     """Count a follower's reply for reads and leases, and send again what was lost."""
     reads.on_heartbeat_reply(s, m)
-    replication.push_stalled(s, m)
+    replication.resend_if_stalled(s, m)
 
 
-ABOUT_STARTS: dict[type[Message], Handler] = {
+START_HANDLERS: dict[type[Message], Handler] = {
     Started: starts.on_started,
     StartReply: starts.on_start_reply,
 }
 """The messages of :mod:`~pyswarm.raft.starts`, which are handled alike in all roles and terms."""
-FOLLOWING: dict[type[Message], Handler] = {
-    **ABOUT_STARTS,
+FOLLOWER_HANDLERS: dict[type[Message], Handler] = {
+    **START_HANDLERS,
     AppendEntries: follower.on_append,
     Heartbeat: follower.on_heartbeat,
     InstallSnapshot: follower.on_install_snapshot,
@@ -65,13 +66,13 @@ FOLLOWING: dict[type[Message], Handler] = {
 }
 """A follower's handlers. In the other roles, too, a message of this term's leader makes the member
 its follower."""
-CAMPAIGNING: dict[type[Message], Handler] = {
-    **FOLLOWING,
+CANDIDATE_HANDLERS: dict[type[Message], Handler] = {
+    **FOLLOWER_HANDLERS,
     VoteReply: election.on_vote_reply,
     TimeoutNow: ignore,
 }
-LEADING: dict[type[Message], Handler] = {
-    **FOLLOWING,
+LEADER_HANDLERS: dict[type[Message], Handler] = {
+    **FOLLOWER_HANDLERS,
     AppendReply: replication.on_append_reply,
     HeartbeatReply: on_heartbeat_reply,
     SnapshotReply: replication.on_snapshot_reply,
@@ -80,10 +81,10 @@ LEADING: dict[type[Message], Handler] = {
     TimeoutNow: ignore,
 }
 HANDLERS: dict[Role, dict[type[Message], Handler]] = {
-    Role.FOLLOWER: FOLLOWING,
-    Role.PRE_CANDIDATE: CAMPAIGNING,
-    Role.CANDIDATE: CAMPAIGNING,
-    Role.LEADER: LEADING,
+    Role.FOLLOWER: FOLLOWER_HANDLERS,
+    Role.PRE_CANDIDATE: CANDIDATE_HANDLERS,
+    Role.CANDIDATE: CANDIDATE_HANDLERS,
+    Role.LEADER: LEADER_HANDLERS,
 }
 """Each role's handlers for messages of its own term."""
 FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)
@@ -101,7 +102,7 @@ def step(s: State, message: Message) -> bool | None:
         return False
     if message.from_ not in s.members and is_from_removed(s, message):
         return False
-    if message.term != s.term and not settle_term(s, message):
+    if message.term != s.term and not apply_term_rules(s, message):
         return False
     return HANDLERS[s.role][type(message)](s, message)
 
@@ -125,23 +126,23 @@ def on_removed(s: State, message: Removed) -> None:
     """Note that the group has removed this member. That is final, since ids are never reused."""
     if s.id < message.next_member_id:
         s.note_removal()
-        step_aside(s)
+        step_down(s)
 
 
-def step_aside(s: State) -> None:
+def step_down(s: State) -> None:
     """Give up leadership or a candidacy, in the same term."""
     if s.role is not Role.FOLLOWER:
         s.become_follower(s.term, None)
 
 
-def settle_term(s: State, message: Message) -> bool:
+def apply_term_rules(s: State, message: Message) -> bool:
     """Apply the rules about terms (3.3). Return True if the role's handler is to handle the
     message."""
     if message.term < s.term:
-        if (handle := ABOUT_STARTS.get(type(message))) is not None:
+        if (handle := START_HANDLERS.get(type(message))) is not None:
             handle(s, message)
         else:
-            refuse_old(s, message)
+            reject_stale(s, message)
         return False
     if isinstance(message, VoteRequest):
         if s.has_leader_contact() and not message.transfer:
@@ -156,8 +157,8 @@ def settle_term(s: State, message: Message) -> bool:
     return True
 
 
-def refuse_old(s: State, message: Message) -> None:
-    """Tell an old leader or candidate the new term; drop other old messages."""
+def reject_stale(s: State, message: Message) -> None:
+    """Send the new term to an outdated leader or candidate, and drop other outdated messages."""
     if isinstance(message, FROM_LEADER):
         s.send(AppendReply(message.from_, s.id, s.term, s.epoch, 0, True))
     elif isinstance(message, VoteRequest):

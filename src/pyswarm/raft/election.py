@@ -26,7 +26,7 @@ def can_campaign(s: State) -> bool:
 
 
 def on_timeout(s: State) -> None:
-    """Start an election, because no leader was heard for an election timeout.
+    """Start an election, because no message from a leader arrived for an election timeout.
 
     A member that may not be elected only sends pre-vote requests. If it was removed while it was
     partitioned, it learns that from the answers.

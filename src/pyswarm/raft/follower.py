@@ -19,11 +19,11 @@ from pyswarm.raft.message import (
 )
 from pyswarm.raft.role import FOLLOWER, LEADER
 from pyswarm.raft.snapshot import Snapshot
-from pyswarm.raft.starts import forget
+from pyswarm.raft.starts import mark_disk_outdated
 from pyswarm.raft.state import SnapshotReceiver, State, receiver_key
 
 
-def hear_leader(s: State, m: Message) -> None:
+def on_leader_message(s: State, m: Message) -> None:
     """Record a message from this term's leader, and follow it."""
     s.renew_promise()
     if s.role is FOLLOWER and s.leader == m.from_:
@@ -37,7 +37,7 @@ def hear_leader(s: State, m: Message) -> None:
 def on_append(s: State, m: AppendEntries) -> None:
     """Store the entries if the log has their predecessor; otherwise tell the leader where the logs
     may agree."""
-    hear_leader(s, m)
+    on_leader_message(s, m)
     log = s.log
     if m.prev_index > log.commit_index and not log.matches(m.prev_index, m.prev_term):
         hint = max(log.last_with_term(m.prev_index, m.prev_term), log.commit_index)
@@ -55,9 +55,9 @@ def on_append(s: State, m: AppendEntries) -> None:
 def on_heartbeat(s: State, m: Heartbeat) -> None:
     """Note that the leader is alive, and how far the log is committed. The leader never sends a
     ``commit`` above what this member has acknowledged: if it is above the log, entries are lost."""
-    hear_leader(s, m)
+    on_leader_message(s, m)
     if m.commit > s.log.last_index:
-        forget(s)
+        mark_disk_outdated(s)
         return
     follow_commit(s, m.commit)
     if m.round:
@@ -81,7 +81,7 @@ def after_log_change(s: State) -> None:
 
 def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
     """Collect the chunks in order, and install the snapshot once the last one has arrived."""
-    hear_leader(s, m)
+    on_leader_message(s, m)
     if m.index <= s.log.commit_index:
         s.receiver = None
         s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, s.log.commit_index))
@@ -89,7 +89,7 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
     receiver = s.receiver
     if receiver is None or receiver.key != receiver_key(m):
         receiver = s.receiver = SnapshotReceiver(m)
-    if m.chunk == len(receiver.chunks) and is_sound(m):
+    if m.chunk == len(receiver.chunks) and has_valid_checksum(m):
         running = zlib.crc32(m.data, receiver.running)
         if running != m.running:
             s.receiver = None  # earlier chunks differ from those sent: start over
@@ -104,7 +104,7 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
     s.send(SnapshotReply(m.from_, s.id, s.term, s.epoch, m.index, expected))
 
 
-def is_sound(m: InstallSnapshot) -> bool:
+def has_valid_checksum(m: InstallSnapshot) -> bool:
     """Return True if the chunk's checksum is right."""
     return zlib.crc32(m.data) == m.checksum
 

@@ -24,7 +24,7 @@ def become_leader(s: State) -> None:
     s.set_leader(s.id)
     s.round = s.confirmed_round = 0
     s.confirmed_tick = -1
-    s.lease_void = False
+    s.is_lease_void = False
     s.heartbeat_elapsed = 0
     last = s.log.last_index
     s.acked = 0
@@ -43,12 +43,13 @@ def append(s: State, kind: EntryKind, data: bytes) -> int:
 
 
 def is_active(s: State, progress: Progress) -> bool:
-    """Return True if the follower was heard within an election timeout."""
+    """Return True if the follower has answered within an election timeout."""
     return s.now - progress.heard_tick <= s.config.election_timeout_ticks
 
 
 def active_members(s: State) -> list[MemberID]:
-    """Return the members heard within an election timeout, the leader itself included."""
+    """Return the members that have answered within an election timeout, including the leader
+    itself."""
     return [s.id] + [id for id, progress in s.progress.items() if is_active(s, progress)]
 
 
@@ -66,7 +67,7 @@ def tick_leader(s: State) -> None:
         return
     for progress in s.progress.values():
         if not is_active(s, progress):
-            progress.lose_touch(s.log.last_index, s.now)
+            progress.mark_unreachable(s.log.last_index, s.now)
     tick_transfer(s)
     start_round(s)
 
@@ -137,7 +138,7 @@ def best_transferee(s: State) -> MemberID | None:
     return max(voters, key=lambda p: (p.match, -p.id)).id if voters else None
 
 
-def not_leader(s: State) -> Unavailable:
+def not_leader_error(s: State) -> Unavailable:
     """Return the error of a member that is not the leader; it names the leader if it is known."""
     details = {"leader": s.leader}
     if s.leader is None:
@@ -151,7 +152,7 @@ def not_leader(s: State) -> Unavailable:
 def transfer_leadership(s: State, to: MemberID | None) -> None:
     """Begin a leadership transfer; see ``Replica.transfer_leadership``."""
     if s.role is not LEADER:
-        raise not_leader(s)
+        raise not_leader_error(s)
     to = best_transferee(s) if to is None else to
     if to is None:
         raise FailedPrecondition("raft: no other voting member is reachable")
@@ -171,7 +172,7 @@ def push_transfer(s: State) -> None:
     if s.transferee is None:
         return
     if s.progress[s.transferee].match == s.log.last_index:
-        s.lease_void = True
+        s.is_lease_void = True
         s.send(TimeoutNow(s.transferee, s.id, s.term, s.epoch))
 
 

@@ -27,8 +27,8 @@ from pyswarm.raft.snapshot import Snapshot
 
 NORMAL = EntryKind.NORMAL
 COMMITTED_ENTRIES_MAX = 4096
-"""The most entries handed out at once to be applied: after a restart there may be very many, and
-heartbeats must be sent in between."""
+"""The maximum number of entries handed out at once to be applied: after a restart there may be very
+many, and heartbeats must be sent in between."""
 
 
 class Write:
@@ -220,7 +220,7 @@ class RaftLog:
         """
         agreed = max(prev_index + len(entries), self.commit_index)
         if prev_index != self.last_index:
-            entries = self.after_agreement(prev_index, entries)
+            entries = self.missing_suffix(prev_index, entries)
         self.extend(entries)
         return agreed
 
@@ -240,7 +240,7 @@ class RaftLog:
         self.last_index, self.last_term = index, term
         self.note_uncommitted()
 
-    def after_agreement(self, prev_index: int, entries: Sequence[Entry]) -> Sequence[Entry]:
+    def missing_suffix(self, prev_index: int, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the part of ``entries`` that the log lacks, after removing a conflicting
         suffix."""
         skip = max(0, self.commit_index - prev_index)
@@ -249,11 +249,11 @@ class RaftLog:
             if entry.index > self.last_index:
                 return entries[position:]
             if not self.matches(entry.index, entry.term):
-                self.cut_after(entry.index - 1)
+                self.truncate_after(entry.index - 1)
                 return entries[position:]
         return ()
 
-    def cut_after(self, index: int) -> None:
+    def truncate_after(self, index: int) -> None:
         """Remove the entries after ``index``, which were never committed."""
         assert index >= self.commit_index, "a committed entry never changes (state machine safety)"
         keep = index - self.base_index
@@ -266,9 +266,9 @@ class RaftLog:
         self.configuration = self.configurations[-1][1]
         self.handed_index = min(self.handed_index, index)
         self.note_uncommitted()
-        self.lower_writes(index)
+        self.invalidate_writes_after(index)
 
-    def lower_writes(self, index: int) -> None:
+    def invalidate_writes_after(self, index: int) -> None:
         """Note that entries after ``index`` are no longer valid on disk, nor in writes in
         progress."""
         self.stable_index = min(self.stable_index, index)
@@ -278,7 +278,7 @@ class RaftLog:
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the log by a received snapshot that is ahead of ``commit_index``."""
         assert snapshot.index > self.commit_index
-        self.lower_writes(self.commit_index)
+        self.invalidate_writes_after(self.commit_index)
         stable = self.stable_index
         self.reset(snapshot)
         self.stable_index = stable
@@ -300,7 +300,7 @@ class RaftLog:
         del self.sums[:count]
         self.base_index, self.base_term = index, term
 
-    # -- the marks
+    # -- the indexes
 
     def commit_to(self, index: int) -> bool:
         """Raise ``commit_index`` to ``index``; True if it moved."""

@@ -20,11 +20,11 @@ from pyswarm.raft.configuration import (
     MembershipChange,
     PromoteMember,
     RemoveMember,
-    changed,
+    apply_change,
     encode_configuration,
 )
 from pyswarm.raft.entry import EntryKind, MemberID
-from pyswarm.raft.leadership import active_members, append, not_leader
+from pyswarm.raft.leadership import active_members, append, not_leader_error
 from pyswarm.raft.progress import Progress
 from pyswarm.raft.role import Role
 from pyswarm.raft.state import State
@@ -32,24 +32,24 @@ from pyswarm.raft.state import State
 
 def propose_membership(s: State, change: MembershipChange) -> int:
     """Append the entry of a change; see ``Replica.propose_membership``."""
-    check_open(s)
+    check_change_allowed(s)
     if isinstance(change, DemoteMember) or (isinstance(change, RemoveMember) and not change.force):
         check_quorum_without(s, change)
     if isinstance(change, AddMember) and change.voter:
-        check_quorum_beside(s)
+        check_quorum_with_new_voter(s)
     if isinstance(change, PromoteMember):
         check_caught_up(s, change.id)
-    configuration = changed(s.configuration, change)
+    configuration = apply_change(s.configuration, change)
     index = append(s, EntryKind.MEMBERSHIP, encode_configuration(configuration))
     s.refresh_members()
     refresh_progress(s)
     return index
 
 
-def check_open(s: State) -> None:
+def check_change_allowed(s: State) -> None:
     """Raise an error unless a change may begin now."""
     if s.role is not Role.LEADER:
-        raise not_leader(s)
+        raise not_leader_error(s)
     if s.transferee is not None:
         raise Unavailable("raft: leadership is being transferred", hint="retry")
     if s.log.commit_index < s.noop_index:
@@ -74,7 +74,7 @@ def check_quorum_without(s: State, change: RemoveMember | DemoteMember) -> None:
         )
 
 
-def check_quorum_beside(s: State) -> None:
+def check_quorum_with_new_voter(s: State) -> None:
     """Raise an error if adding a voter would block all commits until it has started and caught up.
     A cluster of one voter cannot avoid that, so it may add one."""
     voters = s.configuration.voters

@@ -34,8 +34,8 @@ class Pipeline:
         self.retry_at: float | None = None  # when :meth:`due` returns the failed writes
 
     def is_clear(self, ready: Ready) -> bool:
-        """Return True if the next Ready need not be taken: it has nothing to write, and follows no
-        write. Its ``messages_after_sync`` may be sent at once."""
+        """Return True if the next Ready can bypass the pipeline, because it has nothing to write
+        and no write is pending. Its ``messages_after_sync`` may be sent at once."""
         return not (self.waiting or ready.entries or ready.hard_state or ready.snapshot)
 
     def take(self, ready: Ready) -> bool:
@@ -72,9 +72,9 @@ class Pipeline:
         return self._give(0)
 
     def recovered(self) -> list[Ready]:
-        """Return the Readys to write now that the failed write has succeeded: those held back
-        since. The others are being written already; writing them again after later ones would undo
-        the later ones."""
+        """Return the Readys that were held back since a write failed, now that its retry has
+        succeeded. The others are being written already; writing them again after later ones would
+        undo the later ones."""
         self.is_refused, self.retry_at = False, None
         self._replica.may_campaign = True
         return self._give(self._given)

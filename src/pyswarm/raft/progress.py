@@ -94,7 +94,6 @@ class Progress:
 
     __slots__ = (
         "batch_tick",
-        "beat_match",
         "caught_up",
         "commit_sent",
         "heard_tick",
@@ -102,6 +101,7 @@ class Progress:
         "inflight",
         "known",
         "match",
+        "match_at_heartbeat",
         "next",
         "paused",
         "prompt_until",
@@ -122,10 +122,10 @@ class Progress:
         self.inflight: deque[int] = deque()
         """REPLICATE: the last index of each unanswered append."""
         self.sender: SnapshotSender | None = None
-        self.heard_tick: int = now  # when it was last heard; at first, the beginning of the term
-        self.known: bool = False  # it was heard in this term
+        self.heard_tick: int = now  # when it last answered; initially the start of the term
+        self.known: bool = False  # whether it has answered in this term
         self.round: int = 0  # the highest round of heartbeats it answered
-        self.beat_match: int = 0
+        self.match_at_heartbeat: int = 0
         """``match`` at the last heartbeat reply. If it is the same at the next one, a message was
         lost."""
         self.commit_sent: int = 0  # the commit index it should know by now, if nothing was lost
@@ -143,7 +143,7 @@ class Progress:
         self.sender = None
         self.inflight.clear()
 
-    def lose_touch(self, last_index: int, now: int) -> None:
+    def mark_unreachable(self, last_index: int, now: int) -> None:
         """Note that the follower was silent for an election timeout, so it must catch up again."""
         if self.state is not ProgressState.PROBE:
             self.probe()

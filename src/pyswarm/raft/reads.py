@@ -18,7 +18,8 @@ from pyswarm.raft.role import LEADER
 from pyswarm.raft.state import PendingRead, State
 
 ROUNDS_OPEN_MAX = 256
-"""The most rounds whose sending time is remembered; older ones are too old for any lease."""
+"""The maximum number of rounds whose sending time is remembered; older ones are too old for any
+lease."""
 
 
 # -- reads
@@ -170,4 +171,4 @@ def holds_lease(s: State) -> bool:
     In a leadership transfer, the leader itself asks them to elect another, so the lease ends.
     """
     fresh = s.confirmed_tick >= 0 and s.now - s.confirmed_tick < s.config.lease_ticks
-    return s.config.lease_reads and fresh and not s.lease_void
+    return s.config.lease_reads and fresh and not s.is_lease_void

@@ -48,10 +48,11 @@ class Ready:
     committed: tuple[Entry, ...] = ()
     """Entries to apply, in order; they continue those of the Ready before (or ``restore``)."""
     reads: tuple[tuple[object, int], ...] = ()
-    """(ctx, index) of reads that may be answered after applying ``committed``; index is the commit
-    index at which they are linearizable."""
+    """The ``(ctx, index)`` of each read that may be answered after applying ``committed``. The
+    index is the commit index at which the read is linearizable."""
     aborted_reads: tuple[object, ...] = ()
-    """ctx of reads that get no answer because leadership changed; the caller may ask again."""
+    """The ``ctx`` of each read that gets no answer because leadership changed. The caller may ask
+    again."""
     removed: bool = False
     """True in one Ready: this member has learned that it was removed from the group."""
     lost_disks: tuple[MemberID, ...] = ()

@@ -50,8 +50,8 @@ from pyswarm.raft.snapshot import Snapshot
 FORMAT = 1  # the format written; files of a higher one raise `NewerFormat`
 HEADER_BYTES = 256
 RECORD_BODY_BYTES_MAX = 1024 * 1024
-"""The most bytes of entries in one record (a larger entry has a record of its own): a record is
-decrypted and checked as a whole."""
+"""The maximum size in bytes of entries in one record (a larger entry has a record of its own): a
+record is decrypted and checked as a whole."""
 SEAL_TAG_BYTES = 16
 FRAME_BYTES = 64  # more than a record adds to its body
 IDENTITY_BYTES_MAX = 64  # cluster and member names in the header; a swarm's ids are 25 characters

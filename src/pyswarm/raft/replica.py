@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, Unavailable
 from pyswarm.raft import dispatch, election, leadership, membership, reads, replication, starts
-from pyswarm.raft.config import ENTRY_BYTES_MAX, RaftConfig, no_command
+from pyswarm.raft.config import ENTRY_BYTES_MAX, RaftConfig, invalid_command_error
 from pyswarm.raft.configuration import Configuration, MembershipChange, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, MemberID
 from pyswarm.raft.follower import follow_commit
@@ -38,7 +38,7 @@ from pyswarm.raft.status import Status, status_of
 SLOW_FOLLOWER_ENTRIES = 500
 """How many entries before a snapshot are kept, for followers that are only a little behind."""
 HELD_ENTRIES_MAX = 100_000
-"""The most entries kept for a follower that is still receiving an earlier snapshot."""
+"""The maximum number of entries kept for a follower that is still receiving an earlier snapshot."""
 
 
 class Replica:
@@ -73,11 +73,11 @@ class Replica:
         """True while :meth:`ready` would return None; it saves time, because drivers call that
         often. Every method that changes the state sets it to False."""
         if bootstrap is not None:
-            self._found(bootstrap)
+            self._bootstrap(bootstrap)
         if counts_starts:
             starts.begin(self._s, rng.child("start"), is_new=fresh)
 
-    def _found(self, configuration: Configuration) -> None:
+    def _bootstrap(self, configuration: Configuration) -> None:
         s = self._s
         assert s.id in configuration, "a founder is a member"
         s.term, s.epoch = 1, configuration.epoch
@@ -144,7 +144,7 @@ class Replica:
         """Whether a commit may be waiting for this member's disk. False on a leader whose disk has
         all entries that any follower has: then the next commit needs a follower's answer first."""
         s = self._s
-        return s.role is not LEADER or s.is_quorum or s.acked > s.log.stable_index
+        return s.role is not LEADER or s.is_sole_voter or s.acked > s.log.stable_index
 
     @property
     def configuration(self) -> Configuration:
@@ -223,8 +223,9 @@ class Replica:
         )
 
     def active_members(self) -> tuple[MemberID, ...]:
-        """Return the members heard within an election timeout, the leader itself included.
-        ``Configuration.keeps_quorum_without`` tells with them whether a removal is safe."""
+        """Return the members that have answered within an election timeout, including the leader
+        itself. Pass them to ``Configuration.keeps_quorum_without`` to check whether a removal is
+        safe."""
         return tuple(sorted(leadership.active_members(self._s)))
 
     def status(self) -> Status:
@@ -260,8 +261,7 @@ class Replica:
 
     def quiet_ticks(self) -> int:
         """Return how many of the next ticks only advance the clock, if nothing else happens. A
-        driver may sleep meanwhile, and give these ticks late and together (before the next
-        message)."""
+        driver may sleep meanwhile, and deliver these ticks together before the next message."""
         s = self._s
         every = s.config.heartbeat_ticks
         if s.role is LEADER:
@@ -275,7 +275,8 @@ class Replica:
         return due - 1 if due > 1 else 0
 
     def skip_ticks(self, count: int) -> None:
-        """Give ``count`` ticks at once, at most ``quiet_ticks()``. No Ready follows from them."""
+        """Deliver ``count`` ticks at once, at most ``quiet_ticks()``. No Ready follows from
+        them."""
         s = self._s
         s.now += count
         if s.role is LEADER:
@@ -304,9 +305,9 @@ class Replica:
         """
         s = self._s
         if type(data) is not bytes or (size := len(data)) > ENTRY_BYTES_MAX:
-            raise no_command(data)
+            raise invalid_command_error(data)
         if s.role is not LEADER:
-            raise leadership.not_leader(s)
+            raise leadership.not_leader_error(s)
         if s.transferee is not None:
             raise Unavailable("raft: leadership is being transferred", hint="retry")
         waiting = s.log.uncommitted_bytes
@@ -373,7 +374,7 @@ class Replica:
     def step_down(self) -> None:
         """Give up leadership or a candidacy without naming a successor, in the same term."""
         self.is_idle = False
-        dispatch.step_aside(self._s)
+        dispatch.step_down(self._s)
 
     def expedite(self, id: MemberID) -> None:
         """Send a learner its entries without delay for a while, because a caller there waits for
@@ -485,7 +486,7 @@ class Replica:
         assert write.number == ready.number, "Readys are advanced in the order they were taken"
         if write.last_index > s.log.stable_index:
             s.log.stable_index = write.last_index
-            if s.role is LEADER and (s.is_quorum or s.acked > s.log.commit_index):
+            if s.role is LEADER and (s.is_sole_voter or s.acked > s.log.commit_index):
                 leadership.advance_commit(s)
                 if s.log.commit_index > s.log.applied_index:
                     self.is_idle = False

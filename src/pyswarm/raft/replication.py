@@ -92,7 +92,7 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
         return False
     advanced = p.accepted(m.index)
     if p.state is not REPLICATE:
-        settle_state(p)
+        update_progress_state(p)
     if advanced:
         if p.match > s.acked:
             s.acked = p.match
@@ -113,7 +113,7 @@ def measure_round(s: State, p: Progress) -> None:
     p.note_catching_up(s.log.last_index, s.now, s.config.election_timeout_ticks)
 
 
-def settle_state(p: Progress) -> None:
+def update_progress_state(p: Progress) -> None:
     """Change to REPLICATE if an accepted append shows where the logs agree."""
     if p.sender is not None:
         if p.match >= p.sender.snapshot.index:
@@ -122,7 +122,7 @@ def settle_state(p: Progress) -> None:
         p.replicate()
 
 
-def push_stalled(s: State, m: HeartbeatReply) -> None:
+def resend_if_stalled(s: State, m: HeartbeatReply) -> None:
     """Resume sending if a follower made no progress since its last heartbeat reply: a message was
     lost.
 
@@ -133,7 +133,7 @@ def push_stalled(s: State, m: HeartbeatReply) -> None:
         return
     if not p.caught_up:
         measure_round(s, p)
-    stalled, p.beat_match = p.beat_match == p.match, p.match
+    stalled, p.match_at_heartbeat = p.match_at_heartbeat == p.match, p.match
     if not stalled or p.match >= s.log.last_index:
         return
     if p.state is REPLICATE:

@@ -1,4 +1,4 @@
-"""The detection of members that start from an older copy of their disk.
+"""Detects members that start from an older copy of their disk.
 
 Votes and acknowledgements are promises. A disk that was restored from an older copy has lost some
 of them: its member might vote twice in a term, or drop an entry that was committed with its
@@ -75,7 +75,7 @@ def announce_start(s: State) -> None:
     """Announce this start to peers that have not answered, with back-off once the member may
     vote."""
     if s.role is Role.FOLLOWER or s.role is Role.LEADER:  # older versions read it as a pre-vote
-        for id in unmet(s):
+        for id in unanswered_peers(s):
             s.promise(Started(id, s.id, 0, s.epoch, s.starts.own, s.mark))
     is_late = s.now >= s.silent_until
     s.announce_every = (
@@ -84,9 +84,9 @@ def announce_start(s: State) -> None:
     s.announce_at = s.now + s.announce_every
 
 
-def unmet(s: State) -> list[MemberID]:
+def unanswered_peers(s: State) -> list[MemberID]:
     """Return the other members that have not answered."""
-    return [id for id in s.configuration.ids if id != s.id and id not in s.met]
+    return [id for id in s.configuration.ids if id != s.id and id not in s.start_acked_by]
 
 
 def on_started(s: State, m: Started) -> None:
@@ -96,9 +96,9 @@ def on_started(s: State, m: Started) -> None:
         return  # this member does not know the sender yet; it will repeat the message
     if not m.number:
         s.lost_disks = (*s.lost_disks, m.from_)
-        s.set_starts(s.starts)  # so that a Ready follows
+        s.set_starts(s.starts)  # this forces a Ready
         return
-    if s.mark and m.from_ not in s.met:
+    if s.mark and m.from_ not in s.start_acked_by:
         s.announce_at = s.now  # the sender is up: announce this start to it now
     known = next((one for one in s.starts.known if one.member == m.from_), None)
     start = Start(m.from_, m.number, m.mark)
@@ -116,14 +116,14 @@ def on_start_reply(s: State, m: StartReply) -> None:
     """Handle a peer's answer: it remembers this start, or knows a later one."""
     if m.mark != s.mark:
         return  # an answer to an earlier start of this member
-    s.met.add(m.from_)
+    s.start_acked_by.add(m.from_)
     if not m.latest:
-        forget(s)
-    elif not unmet(s):
+        mark_disk_outdated(s)
+    elif not unanswered_peers(s):
         s.silent_until = s.now
 
 
-def forget(s: State) -> None:
+def mark_disk_outdated(s: State) -> None:
     """Note that this disk is an older copy. The member tells its peers so, and sends nothing else
     from now on."""
     if s.forgot:
@@ -131,7 +131,7 @@ def forget(s: State) -> None:
     if s.role is not Role.FOLLOWER:
         s.become_follower(s.term, None)
     s.forgot, s.lost_disks, s.announce_at = True, (s.id,), NEVER
-    s.set_starts(s.starts)  # so that a Ready follows
+    s.set_starts(s.starts)  # this forces a Ready
     for id in s.configuration.ids:
         if id != s.id:
             s.send(Started(id, s.id, 0, s.epoch, 0, s.mark))

@@ -94,7 +94,7 @@ class State:
         promise, because it may have made one before it restarted."""
         self.renew_promise()
         self.may_campaign = True
-        self.begin_start()
+        self.init_start_tracking()
         self.receiver: SnapshotReceiver | None = None
         self.removed: bool = False
         self.elections = 0
@@ -115,33 +115,33 @@ class State:
         self.confirmed_round = 0
         self.confirmed_tick = -1
         """The tick at which the latest confirmed round was sent: the lease begins there."""
-        self.lease_void = False
+        self.is_lease_void = False
         self.transferee: MemberID | None = None
         self.transfer_started = 0
 
-        self.begin_outbox()
+        self.init_outbox()
         self.refresh_members()
         self.restart_election_timer()
 
-    def begin_start(self) -> None:
+    def init_start_tracking(self) -> None:
         """Set the initial values for :mod:`~pyswarm.raft.starts`, which are also those of a member
         that does not count its starts."""
         self.mark = 0
         """The random mark of this start; 0: it is not announced."""
         self.is_counted: bool = False
-        self.met: set[MemberID] = set()
+        self.start_acked_by: set[MemberID] = set()
         """The members that have answered the announcement of this start."""
         self.announce_at: int = NEVER
         """The tick at which this start is announced again to the others."""
         self.announce_every = 1
         self.silent_until: int = 0
-        """Before this tick, this member votes for nobody, not even for itself."""
+        """Before this tick, this member does not vote, not even for itself."""
         self.forgot = False
         """True if this disk is an older copy: then this member promises nothing more."""
         self.lost_disks: tuple[MemberID, ...] = ()
         """The members that have reported an older copy of their disk, for the next Ready."""
 
-    def begin_outbox(self) -> None:
+    def init_outbox(self) -> None:
         """Set up the messages and other values for the next Ready, and the reads that wait."""
         self.unproved_reads: list[PendingRead] = []
         self.forwarded_reads: dict[int, Any] = {}
@@ -179,7 +179,7 @@ class State:
             p.prompt_until = self.now + 2 * self.config.heartbeat_ticks
 
     def has_leader_contact(self) -> bool:
-        """Return True if a leader was heard within the least election timeout.
+        """Return True if a message from a leader arrived within the shortest election timeout.
 
         Then this member ignores vote requests: only the candidate has lost contact with the leader
         (4.2.3).
@@ -274,7 +274,7 @@ class State:
         self.batched: frozenset[int] = frozenset(
             self.seen_configuration.learners if self.config.batch_learners else ()
         )
-        self.is_quorum: bool = self.seen_configuration.quorum == 1  # the leader's disk suffices
+        self.is_sole_voter: bool = self.seen_configuration.quorum == 1  # the leader's disk suffices
         if self.is_counted:
             self.announce_at = self.now  # there may be new members
 

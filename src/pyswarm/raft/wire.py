@@ -127,11 +127,11 @@ def from_form(form: Any) -> Message:
         return Started(*fields[:-2])
     message: Message = cls(*fields)
     if shape.inner is not None:
-        check_sense(message)
+        check_consistent(message)
     return message
 
 
-def check_sense(message: Message) -> None:
+def check_consistent(message: Message) -> None:
     """Raise ``InvalidArgument`` for values that have the right types but contradict each other."""
     if type(message) is AppendEntries:
         index, term = message.prev_index, message.prev_term

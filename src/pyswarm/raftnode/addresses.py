@@ -13,10 +13,10 @@ from pyswarm.raft.configuration import Configuration
 
 logger: Logger = getLogger("pyswarm.raft")
 
-ADDRESSES_MAX = 64  # the most peers whose self-reported addresses are remembered
+ADDRESSES_MAX = 64  # the maximum number of peers whose self-reported addresses are remembered
 
 
-def is_anywhere(address: str) -> bool:
+def is_wildcard(address: str) -> bool:
     """Return whether ``address`` is a wildcard (``0.0.0.0:7001``, ``[::]:7001``): a member can
     listen there, but a host that connects there reaches itself."""
     try:
@@ -25,16 +25,16 @@ def is_anywhere(address: str) -> bool:
         return False
 
 
-def check_places(places: Mapping[str, str]) -> None:
-    """Check ``places`` (member → address) for wildcard addresses. Each host looks for such a member
-    on itself, which works only while all members are on one host. So this logs a warning, and
-    raises ``InvalidArgument`` if another member is evidently on another host."""
-    vague = next((who for who, address in places.items() if is_anywhere(address)), None)
-    if vague is None or len(places) == 1:
+def check_wildcards(addresses: Mapping[str, str]) -> None:
+    """Check ``addresses`` (member → address) for wildcard addresses. Each host looks for such a
+    member on itself, which works only while all members are on one host. So this logs a warning,
+    and raises ``InvalidArgument`` if another member is evidently on another host."""
+    vague = next((who for who, address in addresses.items() if is_wildcard(address)), None)
+    if vague is None or len(addresses) == 1:
         return
-    where = f"{vague} is listed at the wildcard address {places[vague]}"
-    for who, address in places.items():
-        if is_elsewhere(address):
+    where = f"{vague} is listed at the wildcard address {addresses[vague]}"
+    for who, address in addresses.items():
+        if is_remote(address):
             raise InvalidArgument(
                 f"raft: {vague} cannot be reached from {address} ({who}): {where}",
                 hint="give the address at which the other members reach it, in founders or with "
@@ -43,7 +43,7 @@ def check_places(places: Mapping[str, str]) -> None:
     logger.warning("%s: all members must stay on this host", where)
 
 
-def is_elsewhere(address: str) -> bool:
+def is_remote(address: str) -> bool:
     """Return whether ``address`` has the IP address of another host. Names are not looked up."""
     host = address.rpartition(":")[0].strip("[]")
     try:
@@ -55,7 +55,7 @@ def is_elsewhere(address: str) -> bool:
 
 def check_change(change: MembershipChange, configuration: Configuration) -> None:
     """Check the address that ``change`` gives a member as its context. Raises ``InvalidArgument``
-    if it has none, and checks the members after the change as :func:`check_places` does."""
+    if it has none, and checks the members after the change as :func:`check_wildcards` does."""
     if not isinstance(change, AddMember | UpdateMember):
         return
     try:
@@ -67,12 +67,12 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
             "raft: a member's context must be its address", hint='AddMember(b"host:port")'
         )
     changed = change.id if isinstance(change, UpdateMember) else None
-    places = {
+    addresses = {
         f"member {member.id}": member.context.decode(errors="replace")
         for member in configuration.members
         if member.id != changed
     }
-    check_places(places | {f"member {changed}" if changed else "the new member": address})
+    check_wildcards(addresses | {f"member {changed}" if changed else "the new member": address})
 
 
 class MemberAddresses:
@@ -84,12 +84,12 @@ class MemberAddresses:
     address that the peer itself reports takes precedence.
     """
 
-    __slots__ = ("_configuration", "_given", "_left", "_listed", "_reported")
+    __slots__ = ("_configuration", "_given", "_listed", "_replaced", "_reported")
 
     def __init__(self, founders: Mapping[MemberID, str]) -> None:
         self._given = dict(founders)
         self._reported = dict(founders)
-        self._left: dict[MemberID, str] = {}
+        self._replaced: dict[MemberID, str] = {}
         """The address in the log of each peer that has moved to its given address."""
         self._configuration: Configuration | None = None
         self._listed: dict[MemberID | None, str] = {}
@@ -99,55 +99,59 @@ class MemberAddresses:
     def __len__(self) -> int:
         return len(self._reported)
 
-    def of(self, id: MemberID | None, configuration: Configuration) -> str | None:
+    def address_of(self, id: MemberID | None, configuration: Configuration) -> str | None:
         """Return the address of ``id``; None if it is not known."""
         if configuration is not self._configuration:
             self._configuration = configuration
             self._listed = {
-                member.id: self._place(member.id, member.context.decode(errors="replace"))
+                member.id: self._choose_address(member.id, member.context.decode(errors="replace"))
                 for member in configuration.members
                 if member.context
             }
         return self._listed.get(id) or (None if id is None else self._reported.get(id))
 
-    def _place(self, id: MemberID, written: str) -> str:
-        return self._given[id] if self._left.get(id) == written else written
+    def _choose_address(self, id: MemberID, written: str) -> str:
+        return self._given[id] if self._replaced.get(id) == written else written
 
-    def other(self, id: MemberID | None, address: str) -> str | None:
+    def alternative(self, id: MemberID | None, address: str) -> str | None:
         """Return another address to try if ``id`` does not answer at ``address``."""
         given = None if id is None else self._given.get(id)
         return given if given != address else None
 
-    def own(self, id: MemberID, configuration: Configuration, listens: str) -> str:
+    def advertised(self, id: MemberID, configuration: Configuration, listens: str) -> str:
         """Return the address that a member listening on a wildcard advertises: the one in the log,
         or the configured one if it has moved there."""
-        listed = self.of(id, configuration) or listens
-        given = self.other(id, listed)
+        listed = self.address_of(id, configuration) or listens
+        given = self.alternative(id, listed)
         port = listens.rpartition(":")[2]
         if given is None or (listed.rpartition(":")[2] == port and is_here(listed)):
             return listed
         return given
 
-    def moved(self, own: MemberID, at: str, configuration: Configuration) -> list[UpdateMember]:
+    def address_changes(
+        self, own: MemberID, at: str, configuration: Configuration
+    ) -> list[UpdateMember]:
         """Return the changes that record the members' new addresses in the log. This member,
-        ``own``, is reached ``at``."""
+        ``advertised``, is reached ``at``."""
         updates = []
         for member in configuration.members:
             written, given = member.context.decode(errors="replace"), self._given.get(member.id)
-            has_left = self._left.get(member.id) == written or (member.id == own and at == given)
+            has_left = self._replaced.get(member.id) == written or (
+                member.id == own and at == given
+            )
             if given is not None and given != written and has_left:
                 updates.append(UpdateMember(member.id, given.encode()))
         return updates
 
     def confirm(self, id: MemberID, address: str, configuration: Configuration) -> None:
         """Record that the peer ``id`` was heard, and gives ``address`` as its own."""
-        listed = self.of(id, configuration)
+        listed = self.address_of(id, configuration)
         if id not in self._listed or listed is None or listed == address:
             return
         if address == self._given.get(id):
-            self._left[id], self._listed[id] = listed, address
-        elif address == self._left.get(id):
-            self._listed[id] = self._left.pop(id)
+            self._replaced[id], self._listed[id] = listed, address
+        elif address == self._replaced.get(id):
+            self._listed[id] = self._replaced.pop(id)
 
     def note(self, id: MemberID, address: object) -> None:
         """Note the address that a peer gives for itself. Raises ``InvalidArgument``."""

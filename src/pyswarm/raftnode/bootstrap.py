@@ -24,8 +24,8 @@ from pyswarm.raft import (
     force_new_cluster,
     new_epoch,
 )
-from pyswarm.raftnode.addresses import check_places, is_anywhere
-from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, restore
+from pyswarm.raftnode.addresses import check_wildcards, is_wildcard
+from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, restore_snapshot
 from pyswarm.storage.protocol import Batch, LogStorage, Recovered
 
 
@@ -39,7 +39,7 @@ class InitialState:
     """Must be on disk before the replica is driven."""
 
 
-def begin(
+def load_initial_state(
     machine: AnyStateMachine,
     storage: LogStorage,
     config: RaftConfig,
@@ -60,10 +60,10 @@ def begin(
     if forced_at is not None:
         found, unwritten = force_single_member(config.id, found, forced_at)
     if found.is_empty:
-        return InitialState(newcomer(config, rng, founders, epoch), found.notes)
+        return InitialState(new_replica(config, rng, founders, epoch), found.notes)
     if found.snapshot is not None:
         try:
-            for _ in restore(machine, found.snapshot.chunks):
+            for _ in restore_snapshot(machine, found.snapshot.chunks):
                 pass  # nobody waits for this member yet
         except MachineFailed as failure:
             assert failure.__cause__ is not None
@@ -80,14 +80,16 @@ def begin(
     return InitialState(replica, found.notes, unwritten)
 
 
-def newcomer(config: RaftConfig, rng: Rng, founders: Mapping[MemberID, str], epoch: int) -> Replica:
+def new_replica(
+    config: RaftConfig, rng: Rng, founders: Mapping[MemberID, str], epoch: int
+) -> Replica:
     """Return the replica of a founder, or of a joining member, which knows only the group's epoch.
     Raises ``InvalidArgument``."""
     if not founders:
         return Replica(config, rng, hard_state=HardState(epoch=epoch), counts_starts=True)
     if config.id not in founders:
         raise InvalidArgument(f"raft: member {config.id} is not among the founders")
-    check_places({f"member {id}": address for id, address in founders.items()})
+    check_wildcards({f"member {id}": address for id, address in founders.items()})
     members = tuple(Member(id, True, founders[id].encode()) for id in sorted(founders))
     configuration = Configuration(members, max(founders) + 1, epoch)
     return Replica(config, rng, bootstrap=configuration, counts_starts=True)
@@ -102,7 +104,7 @@ def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[R
         found.snapshot,
         found.entries,
         epoch=new_epoch(found.hard_state.epoch, system_entropy),
-        context=None if is_anywhere(address) else address.encode(),
+        context=None if is_wildcard(address) else address.encode(),
     )
     entries = (*found.entries, *forced.entries)
     after = attrs.evolve(found, hard_state=forced.hard_state, entries=entries)

@@ -13,15 +13,22 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.clock import lease_clock
 from pyswarm.raft import Replica
 
-SLACK = 0.01  # a share of a tick by which a timer may be early, in rounding
+SLACK = 0.01  # the fraction of a tick by which rounding may make a timer early
 
 
 class TickClock:
-    """Gives ``replica`` a tick every ``tick_seconds``."""
+    """Delivers a tick to ``replica`` every ``tick_seconds``."""
 
     __slots__ = (
-        "_given_until", "_lease_time", "_lease_until", "_nap", "_nap_ticks", "_replica",
-        "_tick_seconds", "_time", "now",
+        "_delivered_until",
+        "_lease_time",
+        "_lease_until",
+        "_replica",
+        "_sleep_scope",
+        "_sleep_ticks",
+        "_tick_seconds",
+        "_time",
+        "now",
     )  # fmt: skip
 
     def __init__(self, replica: Replica, tick_seconds: float) -> None:
@@ -29,32 +36,31 @@ class TickClock:
             raise InvalidArgument(f"tick_seconds must be positive, not {tick_seconds}")
         self._replica = replica
         self._tick_seconds = tick_seconds
-        self._given_until = 0.0
-        self._nap: trio.CancelScope | None = None
-        self._nap_ticks = 1
+        self._delivered_until = 0.0
+        self._sleep_scope: trio.CancelScope | None = None
+        self._sleep_ticks = 1
         self._time = self._lease_time = trio.current_time
         self._lease_until = 0.0  # the time of the lease clock that the replica's ticks account for
-        self.now: float = 0.0  # trio's time when last read, at most one nap ago
+        self.now: float = 0.0  # trio's time at the last reading, at most one sleep ago
 
     def start(self) -> None:
         """Start counting ticks now."""
         self._time = trio.lowlevel.current_clock().current_time
-        self._given_until = self.now = self._time()
+        self._delivered_until = self.now = self._time()
         self._lease_time = lease_clock()
         self._lease_until = self._lease_time()
 
-    async def nap(self, *, watchful: bool) -> None:
-        """Sleep until the next tick that can have an effect, and deliver it. With ``watchful``,
+    async def sleep(self, *, every_tick: bool) -> None:
+        """Sleep until the next tick that can have an effect, and deliver it. With ``every_tick``,
         skip no tick."""
-        self._nap_ticks = self._plan(watchful)
-        with trio.CancelScope(deadline=self._end()) as self._nap:
+        self._sleep_ticks = self._ticks_to_sleep(every_tick)
+        with trio.CancelScope(deadline=self._sleep_deadline()) as self._sleep_scope:
             await trio.sleep_forever()
         self._catch_up()
 
     def refresh(self) -> None:
-        """Give the replica the ticks that are due. Call this before anything that depends on the
-        time."""
-        if self._nap_ticks > 1:
+        """Deliver the ticks that are due. Call this before anything that depends on the time."""
+        if self._sleep_ticks > 1:
             self._catch_up()
 
     def check_lease(self) -> None:
@@ -65,36 +71,36 @@ class TickClock:
             self._replica.forget_lease()
             self._lease_until = now
 
-    def hurry(self, *, watchful: bool) -> None:
+    def reschedule(self, *, every_tick: bool) -> None:
         """Wake up earlier if a recent input requires it."""
-        if self._nap_ticks > 1:
-            plan = self._plan(watchful)
-            if plan < self._nap_ticks:
-                self._nap_ticks = plan
-                if self._nap is not None:
-                    self._nap.deadline = self._end()
+        if self._sleep_ticks > 1:
+            plan = self._ticks_to_sleep(every_tick)
+            if plan < self._sleep_ticks:
+                self._sleep_ticks = plan
+                if self._sleep_scope is not None:
+                    self._sleep_scope.deadline = self._sleep_deadline()
 
-    def _plan(self, watchful: bool) -> int:
+    def _ticks_to_sleep(self, every_tick: bool) -> int:
         """Return after how many ticks to wake. A follower wakes one tick before its timeout: after
         oversleeping, it still receives what its leader sent meanwhile."""
-        if watchful:
+        if every_tick:
             return 1
         leads = self._replica.leader == self._replica.id
         return max(1, self._replica.quiet_ticks() + leads)
 
-    def _end(self) -> float:
-        return self._given_until + self._nap_ticks * self._tick_seconds
+    def _sleep_deadline(self) -> float:
+        return self._delivered_until + self._sleep_ticks * self._tick_seconds
 
     def _catch_up(self) -> None:
-        """Give the ticks that are due. After a loop was kept busy, the lost ticks are skipped:
-        otherwise the peers would seem silent for a time in which this member did not listen."""
+        """Deliver the ticks that are due. After a loop was kept busy, the lost ticks are skipped:
+        otherwise the peers would seem silent for a time in which this member was stalled."""
         now = self.now = self._time()
-        due = int((now - self._given_until) / self._tick_seconds + SLACK)
-        if due > self._nap_ticks:
-            due, self._given_until = self._nap_ticks, now
+        due = int((now - self._delivered_until) / self._tick_seconds + SLACK)
+        if due > self._sleep_ticks:
+            due, self._delivered_until = self._sleep_ticks, now
         else:
-            self._given_until += due * self._tick_seconds
-        self._nap_ticks -= due
+            self._delivered_until += due * self._tick_seconds
+        self._sleep_ticks -= due
         if due:
             given_until = self._lease_until + due * self._tick_seconds
             self._lease_until = min(given_until, self._lease_time())

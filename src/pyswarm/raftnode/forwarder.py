@@ -14,10 +14,12 @@ from pyswarm.raftnode.outcomes import displaced_error
 from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
-"""Results of applied entries that are kept for proposals whose index is not known here yet."""
+"""The number of results of applied entries that are kept for proposals whose index is not known
+here yet."""
 
 RECENT_ANSWERS = 4096
-"""Answers to forwarded proposals that are kept, because a transport may duplicate a frame."""
+"""The number of answers to forwarded proposals that are kept, because a transport may duplicate a
+frame."""
 
 UNIQUE_FROM = 1 << 40
 """Numbers from here on are not used again after a restart. Earlier releases count from 1."""
@@ -36,8 +38,9 @@ class ProposalForwarder:
     async def forward(
         self, address: str, command: bytes, committed: Callable[[int, int], Awaitable[Any]]
     ) -> Any:
-        """Return the result of a command. ``committed(index, term)`` waits for it, unless it came
-        before the leader's answer. Raises the leader's refusal, and what ``apply`` raised."""
+        """Forward a command, and return its result. ``committed(index, term)`` waits for that
+        result, unless it arrived before the leader's answer. Raises the leader's refusal, or the
+        exception of ``apply``."""
         number = self._number = self._number + 1
         waiter = self.waiting[number] = Waiter()
         try:

@@ -26,11 +26,12 @@ FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them h
 REPEAT_SECONDS = 0.2  # the interval between two handshakes with a peer that does not answer
 
 WAITING_FRAMES_MAX = 4
-"""Frames that wait for a peer's handshake. Older ones were repeated since, or are out of date."""
+"""The number of frames that wait for a peer's handshake. Older frames have been resent since, or
+are out of date."""
 
 PEERS_MAX = 256
-"""The most addresses that a member remembers. Peers report their own, so unknown peers could
-otherwise exhaust memory."""
+"""The maximum number of addresses that a member remembers. Peers report their own, so unknown peers
+could otherwise exhaust memory."""
 
 Handshake = tuple[Any, ...]
 
@@ -85,8 +86,9 @@ class Handshakes:
         return True
 
     def take(self, address: str, handshake: Handshake) -> bool:
-        """Take a peer's handshake; return False if the peer is refused. Raises ``InvalidArgument``
-        for a malformed one, and ``DiskLost`` if the peer should learn that it lost its disk."""
+        """Process a peer's handshake. Return False if the peer is refused. Raises
+        ``InvalidArgument`` for a malformed one, and ``DiskLost`` if the peer should learn that it
+        lost its disk."""
         version, is_asked = handshake[:2]
         if type(address) is not str or type(is_asked) is not bool:
             raise InvalidArgument("raft: a handshake is malformed")

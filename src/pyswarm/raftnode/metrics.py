@@ -13,11 +13,12 @@ class RaftMetrics:
     """One member at one moment. Counts begin with the member's start."""
 
     status: Status
-    """Term, role, commit, applied, elections, and on a leader each follower's lag."""
+    """The member's term, role, commit and applied index and number of elections, and on a leader
+    each follower's lag."""
     syncs: Histogram | None
     """How long the disk took for each group of writes, its sync included; None without a disk."""
     proposals: int
-    """Proposals made on this member, and applied."""
+    """The number of proposals that were made on this member and applied."""
     snapshots_taken: int
     snapshots_installed: int
-    """Received from a leader."""
+    """The number of snapshots received from a leader."""

@@ -58,7 +58,7 @@ from pyswarm.raft.replica import Replica
 from pyswarm.raft.status import Status
 from pyswarm.raft.wire import from_form
 from pyswarm.raftnode.addresses import MemberAddresses, check_change
-from pyswarm.raftnode.bootstrap import begin, write_batch
+from pyswarm.raftnode.bootstrap import load_initial_state, write_batch
 from pyswarm.raftnode.clock import TickClock
 from pyswarm.raftnode.forwarder import ProposalForwarder
 from pyswarm.raftnode.metrics import RaftMetrics
@@ -66,12 +66,12 @@ from pyswarm.raftnode.outcomes import (
     RETRY_SECONDS,
     answer_readers,
     displaced_error,
-    expire,
+    expire_waiters,
     lost_error,
     retry_until,
     stopped_error,
 )
-from pyswarm.raftnode.peers import LONE_WAITERS, MESSAGE, PUMP_ENTRIES, Frame, Peers
+from pyswarm.raftnode.peers import MESSAGE, PROMPT_WAITERS_MAX, PUMP_ENTRIES, Frame, Peers
 from pyswarm.raftnode.snapshots import MemberSnapshots
 from pyswarm.raftnode.statemachine import (
     MachineFailed,
@@ -85,7 +85,7 @@ from pyswarm.storage.errors import DiskFull, WriteFailed
 from pyswarm.storage.protocol import Batch, LogStorage, PolledStorage, Timed
 
 SNAPSHOT_ENTRIES = 10_000
-"""Entries applied between two snapshots."""
+"""The number of entries applied between two snapshots."""
 PROPOSE_SECONDS = 10.0
 """The default timeout of a proposal."""
 
@@ -96,7 +96,7 @@ class RaftNode(Generic[R_co]):
     ``founders`` (id → address, the same on all) starts a group if the storage is empty. A member
     that joins later has none, but the id that ``change(AddMember(...))`` gave it, and the group's
     ``epoch``. ``force_new_cluster`` starts a new group from this member's storage, when a majority
-    is lost permanently. Raises what the storage's ``load`` raises, and ``FailedPrecondition`` if
+    is lost permanently. Raises the errors of the storage's ``load``, and ``FailedPrecondition`` if
     there is nothing to start a group from.
     """
 
@@ -122,7 +122,7 @@ class RaftNode(Generic[R_co]):
         self.transport = transport
         self.failure: DiskFull | WriteFailed | DiskLost | MachineFailed | None = None
         """The error that stopped this member."""
-        beginning = begin(
+        initial = load_initial_state(
             machine,
             storage,
             attrs.evolve(config, id=id) if config is not None else RaftConfig(id=id),
@@ -132,29 +132,30 @@ class RaftNode(Generic[R_co]):
             forced_at=transport.address if force_new_cluster else None,
         )
         self.replica: Replica
-        replica = self.replica = beginning.replica
-        self.notes: tuple[str, ...] = beginning.notes
+        replica = self.replica = initial.replica
+        self.notes: tuple[str, ...] = initial.notes
         """Repairs of the disk's files when this member started."""
-        self._unwritten = beginning.unwritten
+        self._unwritten = initial.unwritten
         self._addresses = MemberAddresses(founders or {})
         replica.holds_commit_notices = True
         self._peers = Peers(replica, transport, self._addresses, storage)
         self._wakeup = Wakeup()
-        self._problem: Exception | None = None  # `drive` raises it
+        self._error: Exception | None = None  # raised later by `drive`
         self._is_driven = self._is_pumping = False
-        self._proposed = 0  # since the last pump
-        self._answered = 0  # proposals among the last entries applied
+        self._proposed = 0  # the number of proposals since the last pump
+        self._answered = 0  # the number of local proposals in the last batch applied
         self._clock = TickClock(self.replica, tick_seconds)
         self._pipeline = Pipeline(replica)
-        self._polled = storage if isinstance(storage, PolledStorage) else None
-        self._polled_peers = transport if isinstance(transport, PolledTransport) else None
+        self._polled_storage = storage if isinstance(storage, PolledStorage) else None
+        self._polled_transport = transport if isinstance(transport, PolledTransport) else None
         self._waiting: dict[int, Waiter] = {}  # by index
         self._forwarder = ProposalForwarder(replica, self._peers)
         self._reading: dict[int, Waiter] = {}
-        self._number = 0
-        self._led_by: MemberID | None = None
+        self._last_read_number = 0
+        self._last_leader: MemberID | None = None
         self._applied = self.replica.applied_index
-        self._late: deque[Ready] = deque()  # a leader's snapshot, and later Readys
+        # A leader's snapshot that is being restored, and the Readys after it.
+        self._deferred: deque[Ready] = deque()
         self._snapshots = MemberSnapshots(
             machine, replica, storage, snapshot_entries, self._wakeup.notify
         )
@@ -166,7 +167,7 @@ class RaftNode(Generic[R_co]):
     @property
     def is_leader(self) -> bool:
         """Whether this member leads and has all entries committed before its term."""
-        return self.replica.is_leader_ready and not self._late
+        return self.replica.is_leader_ready and not self._deferred
 
     @property
     def leader(self) -> MemberID | None:
@@ -202,17 +203,17 @@ class RaftNode(Generic[R_co]):
         if self._pid != fork.last_pid:
             check_not_forked(self._pid)
         clock, replica = self._clock, self.replica
-        if not self._proposed:  # otherwise another caller in this loop iteration already has
+        if not self._proposed:  # otherwise another caller has refreshed it in this loop iteration
             clock.refresh()
         deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
         try:  # the leader's fast path; errors take the slow one
-            waiter = self._expect(replica.propose(command), replica.term, deadline)
+            waiter = self._add_waiter(replica.propose(command), replica.term, deadline)
             result: R_co = await waiter.wait()
             return result
         except Unavailable as error:
             if error.outcome == "unknown":
                 raise
-        return cast("R_co", await self._within(timeout, partial(self._propose_once, command)))
+        return cast("R_co", await self._retry(timeout, partial(self._propose_once, command)))
 
     async def change(
         self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS
@@ -230,12 +231,12 @@ class RaftNode(Generic[R_co]):
 
         async def once(change: MembershipChange) -> Any:
             index = self.replica.propose_membership(change)
-            return await self._committed(index, self.replica.term)
+            return await self._wait_applied(index, self.replica.term)
 
         if type(change) is AddMember and self.is_leader:  # new members learn addresses from the log
-            for moved in self._peers.moved():
-                await self._within(timeout, partial(once, moved))
-        committed: Configuration = await self._within(timeout, partial(once, change))
+            for moved in self._peers.address_changes():
+                await self._retry(timeout, partial(once, moved))
+        committed: Configuration = await self._retry(timeout, partial(once, change))
         return committed
 
     def _is_behind(self, id: MemberID) -> bool:
@@ -250,7 +251,7 @@ class RaftNode(Generic[R_co]):
     async def read(self, *, timeout: float = PROPOSE_SECONDS) -> None:
         """Wait until this member's state includes everything committed before the call: a read of
         the machine then is linearizable. Raises ``Unavailable``."""
-        await self._within(timeout, self._read_once)
+        await self._retry(timeout, self._read_once)
 
     async def transfer_leadership(self, to: MemberID | None = None) -> None:
         """Transfer leadership. Raises what ``Replica.transfer_leadership`` raises."""
@@ -258,38 +259,42 @@ class RaftNode(Generic[R_co]):
         self._wakeup.notify()
         await trio.lowlevel.checkpoint()
 
-    async def _within(self, timeout: float, once: Callable[[], Any]) -> Any:
+    async def _retry(self, timeout: float, once: Callable[[], Any]) -> Any:
         check_not_forked(self._pid)
         return await retry_until(timeout, once, self._stopped, lambda: stopped_error(self.failure))
 
     async def _propose_once(self, command: bytes) -> Any:
         leader = self.replica.leader
         if leader == self.replica.id:
-            return await self._committed(self.replica.propose(command), self.replica.term)
-        address = self._addresses.of(leader, self.replica.configuration)
+            return await self._wait_applied(self.replica.propose(command), self.replica.term)
+        address = self._addresses.address_of(leader, self.replica.configuration)
         if address is None:
             raise Unavailable("raft: there is no leader")
         self._wakeup.notify()  # the next pump sends the frame
-        return await self._forwarder.forward(address, command, self._committed)
+        return await self._forwarder.forward(address, command, self._wait_applied)
 
-    async def _committed(self, index: int, term: int) -> Any:
+    async def _wait_applied(self, index: int, term: int) -> Any:
         """Wait for the result of applying the entry at ``index`` and ``term`` here."""
         if index <= self._applied:
             raise lost_error()
-        return await self._expect(index, term, inf).wait()
+        return await self._add_waiter(index, term, inf).wait()
 
-    def _expect(self, index: int, term: int, deadline: float) -> Waiter:
-        """Return the waiter for that result. An abandoned waiter stays until its entry is
-        applied."""
+    def _add_waiter(self, index: int, term: int, deadline: float) -> Waiter:
+        """Return a waiter for the result of the entry at ``index`` and ``term``. An abandoned
+        waiter stays until its entry is applied."""
         if not self._is_driven and self._stopped.is_set():
             raise stopped_error(self.failure, outcome="unknown")
         waiter = self._waiting[index] = Waiter(term, deadline)
         self._proposed += 1
         if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
             self._pump()
-            if self._polled_peers is not None and self._is_driven and not self._pipeline.waiting:
+            if (
+                self._polled_transport is not None
+                and self._is_driven
+                and not self._pipeline.waiting
+            ):
                 # nearby followers may have answered during this member's write
-                self._polled_peers.poll()
+                self._polled_transport.poll()
         elif not self._wakeup.is_pending:
             self._wakeup.notify()
         return waiter
@@ -297,7 +302,7 @@ class RaftNode(Generic[R_co]):
     async def _read_once(self) -> None:
         if self._stopped.is_set():
             raise stopped_error(self.failure)
-        number = self._number = self._number + 1
+        number = self._last_read_number = self._last_read_number + 1
         waiter = self._reading[number] = Waiter()
         try:
             self._clock.refresh()
@@ -313,24 +318,24 @@ class RaftNode(Generic[R_co]):
         """Handle frames that arrived together; malformed ones are dropped."""
         self._clock.refresh()
         for frame in frames:
-            self._take(frame)
+            self._handle_frame(frame)
         if self._pipeline.waiting:
             self._poll_disk()
         if self.replica.is_idle and not self._peers.has_unsent:
             return  # another follower's answer sufficed
-        if len(self._waiting) <= LONE_WAITERS:
+        if len(self._waiting) <= PROMPT_WAITERS_MAX:
             self._pump()
         else:
             self._wakeup.notify()
 
-    def _take(self, frame: bytes) -> None:
+    def _handle_frame(self, frame: bytes) -> None:
         try:
             address, kind, content = msgpack.unpackb(frame, use_list=False)
-            if (speaker := self._peers.speaker(address, kind, content)) is None:
+            if (sender := self._peers.sender_of(address, kind, content)) is None:
                 return
             if kind == MESSAGE:
                 message = from_form(content)
-                if message.from_ == speaker:
+                if message.from_ == sender:
                     self._addresses.note(message.from_, address)
                     self.replica.step(message)
             elif kind == Frame.FORWARD:
@@ -363,28 +368,29 @@ class RaftNode(Generic[R_co]):
             idle_hook = IdleHook(lambda: self.replica.has_commit_notice, self._wakeup.wake)
             trio.lowlevel.add_instrument(idle_hook)
             try:
-                await self._heed()
+                await self._run_loop()
             finally:
                 self._is_driven = False
                 trio.lowlevel.remove_instrument(idle_hook)
             nursery.cancel_scope.cancel()
         self.end()  # a member that was removed or lost its disk answers no more callers
-        if (problem := self.failure or self._problem) is not None:
+        if (problem := self.failure or self._error) is not None:
             raise problem
 
-    async def _heed(self) -> None:
+    async def _run_loop(self) -> None:
         while not self._stopped.is_set():
             if self._wakeup.is_pending:
                 self._pump()
-            if self._late or self._snapshots.is_at_work:
+            if self._deferred or self._snapshots.has_pending_slice:
                 await trio.lowlevel.cancel_shielded_checkpoint()  # other tasks run first
                 try:
-                    self._catch_up()
+                    self._process_next_slice()
                 except Exception as problem:
-                    self._break(problem)
+                    self._stop_with_error(problem)
                 continue
             await self._wakeup.wait()
-            # The loop would sleep.
+            # The idle hook woke this task because the loop is about to sleep, so send the held
+            # commit notices.
             if self.replica.has_commit_notice and not self._wakeup.is_pending:
                 self.replica.holds_commit_notices = False
                 self._pump()
@@ -393,22 +399,22 @@ class RaftNode(Generic[R_co]):
     async def _tick(self) -> None:
         self._clock.start()
         while True:
-            await self._clock.nap(watchful=self._is_watchful())
+            await self._clock.sleep(every_tick=self._has_deadline())
             now = self._clock.now
             self._poll_disk()
-            expire(self._waiting, now)
+            expire_waiters(self._waiting, now)
             for ready in self._pipeline.due(now):
                 self._write(ready)
             self._pump()
 
-    def _is_watchful(self) -> bool:
+    def _has_deadline(self) -> bool:
         """Return whether a deadline is pending."""
         return bool(self._waiting) or self._pipeline.retry_at is not None
 
     @trio.lowlevel.enable_ki_protection
     def _pump(self) -> None:
-        """Carry out the replica's instructions in the task that changed something, since waking
-        another one takes longer. So ``drive`` raises the state machine's exceptions, not the
+        """Process the replica's Readys in the task that changed its state, since waking another
+        task takes longer. Exceptions of the state machine are raised by ``drive``, not to that
         caller."""
         if not self._is_driven:
             return
@@ -416,13 +422,13 @@ class RaftNode(Generic[R_co]):
         try:
             self._pump_all()
         except Exception as problem:
-            self._break(problem)
+            self._stop_with_error(problem)
 
-    def _break(self, problem: Exception) -> None:
+    def _stop_with_error(self, problem: Exception) -> None:
         if isinstance(problem, DiskLost | MachineFailed):
             self._fail(problem)
         else:
-            self._problem = self._problem or problem
+            self._error = self._error or problem
             self._stop()
 
     def _stop(self) -> None:
@@ -436,68 +442,69 @@ class RaftNode(Generic[R_co]):
             self._is_pumping = True
             try:
                 while not replica.is_idle and (ready := replica.ready()) is not None:
-                    self._do(ready)
+                    self._process_ready(ready)
             finally:
                 self._is_pumping = False
-            if not self._late:
+            if not self._deferred:
                 self._snapshots.take_if_due(self._applied)
-            if self._late or self._snapshots.is_at_work:
+            if self._deferred or self._snapshots.has_pending_slice:
                 self._wakeup.wake()
         if self._peers.has_unsent:
             self._peers.flush()
-        before, self._led_by = self._led_by, replica.leader
-        if before != self._led_by and before is not None:
-            self._lose_waiters(before == replica.id)
-        self._clock.hurry(watchful=self._is_watchful())
+        before, self._last_leader = self._last_leader, replica.leader
+        if before != self._last_leader and before is not None:
+            self._fail_lost_proposals(before == replica.id)
+        self._clock.reschedule(every_tick=self._has_deadline())
 
-    def _do(self, ready: Ready) -> None:
-        """Send to the followers first: their work takes longest. Then answer callers here, then
-        write to the disk, which may block the loop. What nobody waits for, such as a follower's
-        state machine, comes after the acknowledgement."""
+    def _process_ready(self, ready: Ready) -> None:
+        """Process one Ready. Messages to the followers are sent first, because their work takes
+        longest. Local callers are answered next, and then the disk is written, which may block the
+        loop. Work that nobody waits for, such as a follower's state machine, comes after the
+        acknowledgement."""
         if ready.messages:
-            self._peers.post(ready.messages)
+            self._peers.send_messages(ready.messages)
         if ready.lost_disks:
-            self._peers.note_losses(ready.lost_disks)
+            self._peers.on_lost_disks(ready.lost_disks)
         if self._pipeline.is_clear(ready):
             if ready.messages_after_sync:
-                self._peers.post(ready.messages_after_sync)
+                self._peers.send_messages(ready.messages_after_sync)
             self.replica.advance(ready)
-            self._carry_out(ready)
+            self._apply_or_defer(ready)
         elif not self._pipeline.take(ready):
             if ready.messages_after_sync:
                 self._poll_disk()
-            self._keep_promises(0)
-            self._carry_out(ready)
+            self._send_after_sync(0)
+            self._apply_or_defer(ready)
         elif self._waiting or self._reading:
-            self._carry_out(ready)
+            self._apply_or_defer(ready)
             self._write(ready)
         else:
             self._write(ready)
-            self._carry_out(ready)
+            self._apply_or_defer(ready)
         if ready.removed:
             self._stop()
 
     def _write(self, ready: Ready) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
-        if self._polled is not None:
+        if self._polled_storage is not None:
             if ready.messages_after_sync or ready.hard_state or self.replica.awaits_disk:
-                self._polled.notifies = True
+                self._polled_storage.notifies = True
             elif self._pipeline.waiting[0] is ready:  # no earlier write is pending
-                self._polled.notifies = False
-        self.storage.submit(batch, partial(self._written, ready), prompt=True)
+                self._polled_storage.notifies = False
+        self.storage.submit(batch, partial(self._on_written, ready), prompt=True)
 
     def _poll_disk(self) -> None:
-        """Take in what the disk has answered since the last call. A pump must follow."""
-        if self._polled is not None and self._pipeline.waiting:
+        """Collect the disk's results since the last call. A pump must follow."""
+        if self._polled_storage is not None and self._pipeline.waiting:
             if self.replica.awaits_disk:
-                self._polled.notifies = True
+                self._polled_storage.notifies = True
             before, self._is_pumping = self._is_pumping, True
             try:
-                self._polled.poll()
+                self._polled_storage.poll()
             finally:
                 self._is_pumping = before
 
-    def _written(self, ready: Ready, error: BaseException | None) -> None:
+    def _on_written(self, ready: Ready, error: BaseException | None) -> None:
         pipeline = self._pipeline
         if isinstance(error, WriteFailed):
             self.failure = error  # only a restart can tell what is on the disk
@@ -505,7 +512,7 @@ class RaftNode(Generic[R_co]):
         if error is not None:
             pipeline.refused(trio.current_time())
         else:
-            self._keep_promises(ready.number)
+            self._send_after_sync(ready.number)
             if pipeline.is_refused:
                 for held in pipeline.recovered():
                     self._write(held)
@@ -516,37 +523,37 @@ class RaftNode(Generic[R_co]):
         else:
             self._pump()  # no other answer is due, so there is nothing to combine
 
-    def _keep_promises(self, number: int) -> None:
-        """Send what had to wait for the disk (votes, acknowledgements), for Readys up to
-        ``number``, before anything else."""
+    def _send_after_sync(self, number: int) -> None:
+        """Send the votes and acknowledgements that waited for the disk, for the Readys up to
+        ``number``, and only then advance the replica."""
         safe = self._pipeline.safe(number)
         for ready in safe:
             if ready.messages_after_sync:
-                self._peers.post(ready.messages_after_sync)
+                self._peers.send_messages(ready.messages_after_sync)
         for ready in safe:
             self.replica.advance(ready)
 
-    def _catch_up(self) -> None:
-        """Do the next slice of a snapshot, or carry out the next Ready that waited for a leader's
-        one."""
-        late, snapshots = self._late, self._snapshots
-        if late and (snapshot := late[0].restore) is not None:
+    def _process_next_slice(self) -> None:
+        """Process the next slice of a snapshot, or the next Ready that was deferred behind a
+        leader's snapshot."""
+        deferred, snapshots = self._deferred, self._snapshots
+        if deferred and (snapshot := deferred[0].restore) is not None:
             snapshots.restore(snapshot)
-            late[0] = attrs.evolve(late[0], restore=None)
-        elif not snapshots.is_at_work:
-            self._carry_out_now(late.popleft())
+            deferred[0] = attrs.evolve(deferred[0], restore=None)
+        elif not snapshots.has_pending_slice:
+            self._apply_ready(deferred.popleft())
         elif (index := snapshots.step()) is not None:
             self._applied = index
             for covered in [one for one in self._waiting if one <= index]:
                 self._waiting.pop(covered).answer(None, lost_error())
 
-    def _carry_out(self, ready: Ready) -> None:
-        if self._late or ready.restore is not None:
-            self._late.append(ready)
+    def _apply_or_defer(self, ready: Ready) -> None:
+        if self._deferred or ready.restore is not None:
+            self._deferred.append(ready)
         elif ready.committed or self._reading:
-            self._carry_out_now(ready)
+            self._apply_ready(ready)
 
-    def _carry_out_now(self, ready: Ready) -> None:
+    def _apply_ready(self, ready: Ready) -> None:
         if ready.committed:
             self._apply(ready.committed)
         if self._reading:
@@ -563,7 +570,8 @@ class RaftNode(Generic[R_co]):
             if kind is NORMAL:
                 try:
                     value = apply(data)
-                except Unavailable as refusal:  # ``propose`` must not take it for a reason to retry
+                # ``propose`` must not mistake it for a reason to retry.
+                except Unavailable as refusal:
                     error = with_unknown_outcome(refusal)
                 except Exception as refusal:
                     error = refusal
@@ -583,7 +591,7 @@ class RaftNode(Generic[R_co]):
         self._proposals += answered
         self._snapshots.applied(len(entries), size)
 
-    def _lose_waiters(self, was_leader: bool) -> None:
+    def _fail_lost_proposals(self, was_leader: bool) -> None:
         """Fail the proposals that a change of leaders may have lost: forwarded ones without an
         index, and all if this member was the leader. Others are answered when their entry is
         applied."""

@@ -1,4 +1,4 @@
-"""Retries and error values for the callers that wait for a ``RaftNode``."""
+"""The errors with which a ``RaftNode`` fails the callers that wait for it."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ async def retry_until(
     timeout: float, once: Callable[[], Any], stopping: trio.Event, refuse: Callable[[], SwarmError]
 ) -> Any:
     """Retry until success, a final refusal, or ``timeout``."""
-    refusal: SwarmError = too_late()
+    refusal: SwarmError = timeout_error()
     with trio.move_on_after(checked_timeout(timeout)):
         while not stopping.is_set():
-            refusal = too_late()  # an earlier refusal says nothing about this attempt
+            refusal = timeout_error()  # an earlier refusal says nothing about this attempt
             try:
                 return await once()
             except Unavailable as error:
@@ -44,10 +44,10 @@ def answer_readers(waiting: Mapping[Any, Waiter], ready: Ready) -> None:
             waiter.answer(None, Unavailable("raft: the leader changed"))
 
 
-def expire(waiting: dict[int, Waiter], now: float) -> None:
-    """Fail the callers whose time is over."""
+def expire_waiters(waiting: dict[int, Waiter], now: float) -> None:
+    """Fail the callers whose deadline has passed."""
     for index in [index for index, waiter in waiting.items() if waiter.deadline <= now]:
-        waiting.pop(index).answer(None, too_late())
+        waiting.pop(index).answer(None, timeout_error())
 
 
 def lost_error() -> Unavailable:
@@ -59,7 +59,7 @@ def lost_error() -> Unavailable:
     )
 
 
-def too_late() -> Unavailable:
+def timeout_error() -> Unavailable:
     """Return the error for a timeout."""
     return Unavailable("raft: no answer in time", outcome="unknown")
 

@@ -21,12 +21,12 @@ from pyswarm.errors import SwarmError
 from pyswarm.raft import DiskLost, Entry, MemberID, Replica, UpdateMember
 from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.raft.wire import to_form
-from pyswarm.raftnode.addresses import MemberAddresses, is_anywhere
+from pyswarm.raftnode.addresses import MemberAddresses, is_wildcard
 from pyswarm.raftnode.handshake import Handshake, Handshakes
 from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
 
-LONE_WAITERS = 4
+PROMPT_WAITERS_MAX = 4
 """With at most this many proposals in progress, peers are answered at once. With more, it pays to
 wait one round of the loop and answer all their messages together."""
 
@@ -34,7 +34,7 @@ PUMP_ENTRIES = 128
 """Pending proposals are sent once there are this many, even while more arrive, so that the
 followers and the disks can start on the first ones."""
 
-SHARED_ENTRIES_MIN = 8  # fewer entries are packed faster than they are shared
+SHARED_ENTRIES_MIN = 8  # for fewer entries, packing them again is faster than sharing them
 
 
 class Frame(IntEnum):
@@ -63,10 +63,10 @@ class Peers:
         "_address",
         "_addresses",
         "_handshakes",
-        "has_unsent",
         "_pack",
         "_replica",
         "_transport",
+        "has_unsent",
     )
 
     def __init__(
@@ -93,10 +93,10 @@ class Peers:
             self.has_unsent = True
             self._transport.send(address, self._pack((self._address, kind, content)))
         else:
-            self._find_itself()
+            self._update_own_address()
             self._handshakes.hold(address, self._pack((self._address, kind, content)))
             self._request_handshake(address)
-            if other := self._addresses.other(to, address):
+            if other := self._addresses.alternative(to, address):
                 self._request_handshake(other)
 
     def _request_handshake(self, address: str) -> None:
@@ -104,38 +104,40 @@ class Peers:
             self._introduce(address, Frame.HANDSHAKE, self._handshakes.handshake(asks=True))
 
     def _introduce(self, address: str, kind: Frame, content: Any) -> None:
-        self._find_itself()
+        self._update_own_address()
         self.has_unsent = True
         self._transport.send(address, self._pack((self._address, kind, content)))
 
-    def _find_itself(self) -> None:
+    def _update_own_address(self) -> None:
         """Set the address at which peers reach this member, as far as it is known by now."""
         self._address = self._transport.address
-        if is_anywhere(self._address):  # a wildcard: each peer would reach itself
+        if is_wildcard(self._address):  # a wildcard: each peer would reach itself
             replica = self._replica
-            self._address = self._addresses.own(replica.id, replica.configuration, self._address)
+            self._address = self._addresses.advertised(
+                replica.id, replica.configuration, self._address
+            )
 
-    def note_losses(self, ids: tuple[MemberID, ...]) -> None:
+    def on_lost_disks(self, ids: tuple[MemberID, ...]) -> None:
         """Refuse members whose disks are older copies. Raises ``DiskLost`` if this member is
         one."""
         for id in ids:
             lost = DiskLost(id, is_copy=True)
             if id == self._replica.id:
                 raise lost
-            if address := self._addresses.of(id, self._replica.configuration):
+            if address := self._addresses.address_of(id, self._replica.configuration):
                 self._handshakes.refuse(address, lost)
 
-    def moved(self) -> list[UpdateMember]:
+    def address_changes(self) -> list[UpdateMember]:
         """Return the changes that record new addresses of members in the log."""
         replica = self._replica
-        return self._addresses.moved(replica.id, self._address, replica.configuration)
+        return self._addresses.address_changes(replica.id, self._address, replica.configuration)
 
     @property
     def refused(self) -> Mapping[str, SwarmError]:
         """The reasons for refusing peers, by address."""
         return MappingProxyType(self._handshakes.refused)
 
-    def speaker(self, address: str, kind: object, content: Any) -> MemberID | None:
+    def sender_of(self, address: str, kind: object, content: Any) -> MemberID | None:
         """Return the member that sent this frame; None for a handshake, and before the peer's
         handshake. Raises ``DiskLost`` if the peer refuses this member's disk, and
         ``InvalidArgument``."""
@@ -167,27 +169,27 @@ class Peers:
             for frame in handshakes.release(address):
                 self._transport.send(address, frame)
 
-    def post(self, messages: tuple[Message, ...]) -> None:
+    def send_messages(self, messages: tuple[Message, ...]) -> None:
         """Send a replica's messages."""
         transport, configuration = self._transport, self._replica.configuration
         shared: tuple[Entry, ...] = ()  # most followers get the same entries: they are packed once
         packed = b""
         for message in messages:
-            address = self._addresses.of(message.to, configuration)
+            address = self._addresses.address_of(message.to, configuration)
             if address not in self._handshakes.met:
                 if address is not None:
                     self.send(address, MESSAGE, to_form(message), to=message.to)
             elif type(message) is AppendEntries and len(message.entries) >= SHARED_ENTRIES_MIN:
                 if message.entries != shared:
                     shared, packed = message.entries, self._pack(message.entries)
-                transport.send(address, self._pack_around(message, packed))
+                transport.send(address, self._pack_append(message, packed))
             else:
                 transport.send(address, self._pack((self._address, MESSAGE, to_form(message))))
         self.has_unsent = False
         transport.flush()
 
-    def _pack_around(self, message: AppendEntries, entries: bytes) -> bytes:
-        """Return the frame of an append whose entries are packed already."""
+    def _pack_append(self, message: AppendEntries, entries: bytes) -> bytes:
+        """Return the frame of an append whose entries are already packed."""
         *head, _, commit = to_form(message)
         start = self._pack((self._address, MESSAGE, (*head, None, None)))[:-2]  # None is one byte
         return b"".join((start, entries, self._pack(commit)))

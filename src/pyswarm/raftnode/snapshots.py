@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterator
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Replica, Snapshot
-from pyswarm.raftnode.statemachine import AnyStateMachine, restore, take
+from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot, take_snapshot
 from pyswarm.storage.protocol import LogStorage
 
 ENTRY_BYTES = 128
@@ -59,17 +59,17 @@ class MemberSnapshots:
         self._on_compacted = on_compacted
         self._phase = replica.id * every * 2 // 5
         self._due_at = 0
-        self._now_at(replica.applied_index)
+        self._record_snapshot(replica.applied_index)
         self._size = self._grown = 0
         self._taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
         self._is_saving = False
         self._restoring: tuple[int, Iterator[None]] | None = None
         self.taken: int = 0
         self.installed: int = 0
-        """Received from a leader."""
+        """The number of snapshots received from a leader."""
 
     @property
-    def is_at_work(self) -> bool:
+    def has_pending_slice(self) -> bool:
         """Whether there is a slice for :meth:`step`."""
         return self._taking is not None or self._restoring is not None
 
@@ -81,15 +81,15 @@ class MemberSnapshots:
         """Start a snapshot if it is due. Everything up to ``index`` is applied, and no more."""
         if self._grown >= self._size and index >= self._due_at and not self.is_busy:
             self._grown = 0
-            self._taking = (index, take(self._machine))
-            self._take_on(*self._taking)
+            self._taking = (index, take_snapshot(self._machine))
+            self._take_next_slice(*self._taking)
 
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being taken, saved or restored."""
-        return self._is_saving or self.is_at_work
+        return self._is_saving or self.has_pending_slice
 
-    def _now_at(self, index: int) -> None:
+    def _record_snapshot(self, index: int) -> None:
         """Record a snapshot at ``index``. The next one is due when it is this member's turn
         again."""
         due_at = index + self._every - (index + self._phase) % self._every
@@ -98,7 +98,7 @@ class MemberSnapshots:
     def restore(self, snapshot: Snapshot) -> None:
         """Start to restore a leader's ``snapshot``; one that is being taken is abandoned."""
         self._taking = None
-        self._restoring = (snapshot.index, restore(self._machine, snapshot.chunks))
+        self._restoring = (snapshot.index, restore_snapshot(self._machine, snapshot.chunks))
 
     def step(self) -> int | None:
         """Do the next slice. Return the snapshot's index after the last slice of a leader's one,
@@ -108,14 +108,16 @@ class MemberSnapshots:
             if next(slices, self) is not self:
                 return None
             self._restoring = None
-            self._now_at(index)
+            self._record_snapshot(index)
             self.installed += 1
             return index
         if self._taking is not None:
-            self._take_on(*self._taking)
+            self._take_next_slice(*self._taking)
         return None
 
-    def _take_on(self, index: int, slices: Generator[None, None, tuple[bytes, ...]]) -> None:
+    def _take_next_slice(
+        self, index: int, slices: Generator[None, None, tuple[bytes, ...]]
+    ) -> None:
         try:
             next(slices)
         except StopIteration as end:
@@ -128,7 +130,7 @@ class MemberSnapshots:
 
         def saved(error: BaseException | None) -> None:
             self._is_saving = False
-            self._now_at(snapshot.index)
+            self._record_snapshot(snapshot.index)
             if error is None:
                 self.taken += 1
                 self._replica.compact(snapshot)

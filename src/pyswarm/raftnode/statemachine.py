@@ -120,7 +120,7 @@ def check_bytes(machine: object, method: str, data: object) -> bytes:
     raise MachineFailed(machine, method, what) from TypeError(what)
 
 
-def take(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes, ...]]:
+def take_snapshot(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes, ...]]:
     """Take a snapshot of the state as of the first ``next``, slice by slice; return its chunks.
     Raises ``MachineFailed``."""
     if not isinstance(machine, SlicedStateMachine):
@@ -135,7 +135,7 @@ def take(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes, ...]]:
     return (SLICED, *packer.chunks())
 
 
-def restore(machine: AnyStateMachine, chunks: Sequence[bytes]) -> Iterator[None]:
+def restore_snapshot(machine: AnyStateMachine, chunks: Sequence[bytes]) -> Iterator[None]:
     """Replace the state of ``machine`` by the snapshot in ``chunks``, a slice for each ``next``.
 
     Raises ``InvalidArgument`` if the machine cannot read that kind, and ``MachineFailed``.

@@ -26,22 +26,24 @@ from pyswarm.ioutil import fork
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
-from pyswarm.raftnode.addresses import is_anywhere
+from pyswarm.raftnode.addresses import is_wildcard
 
 Receive = Callable[[Sequence[bytes]], None]  # takes the frames that arrived together. Never raises.
 
 QUEUE_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
-"""The maximum of bytes that wait for one peer: a window of appends. Further frames are dropped."""
+"""The maximum number of bytes that wait for one peer: a window of appends. Further frames are
+dropped."""
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + 4096
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
 RECONNECT_SECONDS = 0.1
 CONNECT_TIMEOUT_SECONDS = 2.0
 LINKS_MAX = 256
-"""The most peers to send to. Peers report their own addresses, so the number must be bounded."""
+"""The maximum number of peers to send to. Peers report their own addresses, so the number must be
+bounded."""
 INCOMING_MAX = 256
-"""The most incoming connections. Each member opens one, so any others are stale or from unknown
-clients."""
+"""The maximum number of incoming connections. Each member opens one, so any others are stale or
+from unknown clients."""
 
 
 class RaftTransport(Protocol):
@@ -132,12 +134,12 @@ class PeerQueue:
 
     def add(self, frame: bytes) -> None:
         if self.waiting_bytes + len(frame) > QUEUE_BYTES_MAX and self.frames:
-            return  # lost: Raft repeats what matters
+            return  # the frame is lost, but Raft resends what matters
         self.frames += (_LENGTH.pack(len(frame)), frame)
         self.waiting_bytes += len(frame)
 
     def seal(self) -> bool:
-        """Encrypt what waits for :meth:`push`. Return False if nothing can be sent now."""
+        """Encrypt the waiting frames for :meth:`push`. Return False if nothing can be sent now."""
         if self.channel is None or not self.frames:
             return False
         self.channel.queue(b"".join(self.frames))
@@ -145,7 +147,8 @@ class PeerQueue:
         return True
 
     def push(self) -> None:
-        """Send what is sealed; the link's task sends what the kernel does not take."""
+        """Send the encrypted frames. The link's task sends whatever the kernel does not accept at
+        once."""
         if self.channel is not None and not self.channel.push():
             self.channel = None
             self.stuck.set()
@@ -190,7 +193,7 @@ class TcpTransport:
         self._host, self._port = split_address(address)
         if advertise is not None:
             split_address(advertise)
-            if is_anywhere(advertise):
+            if is_wildcard(advertise):
                 raise InvalidArgument(f"{advertise} names no host that others could reach")
         self._address = advertise or address
         self._server_tls = server_tls
@@ -208,7 +211,7 @@ class TcpTransport:
         return self._address
 
     def _learn_address(self, stream: trio.SocketStream) -> None:
-        if is_anywhere(self._address):
+        if is_wildcard(self._address):
             host = stream.socket.getsockname()[0].removeprefix("::ffff:")
             self._address = f"[{host}]:{self._port}" if ":" in host else f"{host}:{self._port}"
 
@@ -232,8 +235,8 @@ class TcpTransport:
 
     def flush(self) -> None:
         """See :class:`RaftTransport`."""
-        # A send may give this core to a process that it wakes, after which the caches are cold. So
-        # the sends follow each other.
+        # A send may yield this core to the process that it wakes, after which the CPU caches are
+        # cold. All frames are therefore encrypted first, and then sent back to back.
         sealed = []
         for link in self._links.values():
             if link.frames and link.seal():
@@ -252,7 +255,8 @@ class TcpTransport:
                 channel.give_up()
 
     async def _listen(self, channel: Channel, take: Callable[[bytes], None]) -> None:
-        """Pass on what arrives, by this task or by :meth:`poll`, until the connection ends."""
+        """Pass on incoming data, read by this task or by :meth:`poll`, until the connection
+        ends."""
         fd = channel.sock.fileno()
         self._incoming[fd] = channel, take
         if self._readable is not None:
@@ -329,7 +333,7 @@ class TcpTransport:
                 continue
             with channel:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(until_closed, channel, nursery.cancel_scope)
+                    nursery.start_soon(wait_closed, channel, nursery.cancel_scope)
                     with contextlib.suppress(OSError):
                         await link.feed(channel)
                     nursery.cancel_scope.cancel()
@@ -337,7 +341,7 @@ class TcpTransport:
             del self._links[address]
 
 
-async def until_closed(channel: Channel, scope: trio.CancelScope) -> None:
+async def wait_closed(channel: Channel, scope: trio.CancelScope) -> None:
     """Wait until the peer closes the connection; it sends nothing else on it."""
     with contextlib.suppress(OSError):
         while await channel.receive():

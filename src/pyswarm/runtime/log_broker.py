@@ -32,7 +32,7 @@ ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
 IDLE_S = 30.0  # a node stops reading a log after this long without a further request
 STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
 Lines = tuple[LogLine, ...]
-Put = Callable[[Lines], Awaitable[None]]
+LineSink = Callable[[Lines], Awaitable[None]]
 
 
 @attrs.frozen
@@ -47,7 +47,7 @@ class LogQuery:
     stdout: bool = True
     stderr: bool = True
 
-    def takes(self, line: LogLine) -> bool:
+    def includes(self, line: LogLine) -> bool:
         """Return whether the line's stream is selected."""
         return self.stderr if line.stream == "stderr" else self.stdout
 
@@ -83,7 +83,7 @@ class LogsResponse:
 class LogSource(Protocol):
     """Fetches the log lines of any task of the swarm."""
 
-    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
         """Call ``await put(lines)`` for every batch. Raises an error if the log cannot be read."""
         ...
 
@@ -188,7 +188,7 @@ class LogBroker(Broker):
                 try:
                     async with aclosing(lines) as open_lines:
                         async for line in open_lines:
-                            if query.takes(line):
+                            if query.includes(line):
                                 await send.send(line)
                 except TaskGone:
                     pass  # nothing was written, or all of it is gone: the log is empty
@@ -200,7 +200,7 @@ class LogBroker(Broker):
 
     # -- fetching
 
-    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
         """Call ``await put(lines)`` for every batch, from this node or from the one at ``addr``.
 
         Raises ``Unavailable`` if that node does not answer, and the errors of its executor.

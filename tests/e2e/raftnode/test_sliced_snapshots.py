@@ -21,7 +21,7 @@ from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, Configuration, Member, Snapshot, split_chunks
 from pyswarm.raftnode import RaftNode, SlicedStateMachine, StateMachine, run_raft
-from pyswarm.raftnode.statemachine import take
+from pyswarm.raftnode.statemachine import take_snapshot
 from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
 from pyswarm.storage import Batch, FileDirectory, Identity, MemoryStorage
 from swarms import free_ports
@@ -168,7 +168,7 @@ async def test_snapshot_arriving_during_a_restore_is_installed(clock) -> None:
         for number in range(ENTRIES):
             await leader.propose(b"again %d" % number)
         swarm.hub[back.transport.address] = receive
-        await until(lambda: len(back._late) > 1 and back._late[-1].restore is not None)
+        await until(lambda: len(back._deferred) > 1 and back._deferred[-1].restore is not None)
         back.machine.held = False
         await back.read()
         assert back.machine.commands == leader.machine.commands
@@ -258,7 +258,7 @@ async def test_large_snapshot_reaches_a_new_member_over_sockets(tmp_path: Path) 
 
 
 def chunks_of(machine: SlicedStateMachine) -> tuple[bytes, ...]:
-    slices = take(machine)
+    slices = take_snapshot(machine)
     while True:
         try:
             next(slices)

@@ -64,7 +64,7 @@ def test_run_refuses_invalid_arguments(cluster, command, options) -> None:
 
 
 async def test_a_short_job_takes_three_commits(monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm.agent.reporter.PASSING_SECONDS", 60.0)
+    monkeypatch.setattr("pyswarm.agent.reporter.TRANSIENT_DELAY_SECONDS", 60.0)
     async with Cluster.init() as cluster:
         await cluster.wait_ready()
         before = await cluster.configs.create("before", b"x")

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.agent.executor import Exited
 from pyswarm.agent.health import Health, HealthState, healthcheck_of, probe_command, probe_failure
-from pyswarm.agent.progress import STEPS, after_operation, unhealthy
+from pyswarm.agent.progress import STEPS, after_operation, mark_unhealthy
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.specs import ContainerSpec, Healthcheck, TaskSpec
 from pyswarm.model.states import TaskState
@@ -121,7 +121,7 @@ def test_cmd_and_cmd_shell_become_probe_commands() -> None:
 
 def test_unhealthy_task_takes_no_traffic_and_fails_with_dockers_message() -> None:
     running = TaskStatus(TaskState.RUNNING, "started")
-    told = unhealthy(running)
+    told = mark_unhealthy(running)
     task = Task("t", "s", TaskSpec(), state=told.state, message=told.message)
     assert not task.takes_traffic
     assert Task("t", "s", TaskSpec(), state=TaskState.RUNNING, message="started").takes_traffic

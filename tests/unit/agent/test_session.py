@@ -18,7 +18,7 @@ from pyswarm.agent import (
     Tick,
 )
 from pyswarm.agent.remotes import BAD, BIAS, GOOD, Remotes
-from pyswarm.agent.reporter import PASSING_SECONDS
+from pyswarm.agent.reporter import TRANSIENT_DELAY_SECONDS
 from pyswarm.env import Rng
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription, TaskStatus
@@ -321,7 +321,7 @@ def test_a_changed_list_of_managers_is_taken_over() -> None:
 
 def after_a_moment(world: World) -> list[ReportStatus]:
     """What is reported of tasks that take so long."""
-    world.now += PASSING_SECONDS
+    world.now += TRANSIENT_DELAY_SECONDS
     return reports(world.step(Tick()))
 
 

@@ -43,4 +43,4 @@ def test_tasks_backends_and_members_are_split_and_joined_again():
 def test_an_agent_of_an_older_release_gets_one_message():
     session = Session("session", "node", "addr", period=5.0, deadline=15.0, format=2)
     session.queue(MESSAGE)
-    assert list(session.sendable()) == [MESSAGE]
+    assert list(session.take_sendable()) == [MESSAGE]

@@ -40,7 +40,9 @@ def in_replicas(monkeypatch):
 
 
 def in_addresses(monkeypatch):
-    breaking(monkeypatch, Allocator, "_serve_task", lambda _, __, one: is_bad(one.service_labels))
+    breaking(
+        monkeypatch, Allocator, "_allocate_task", lambda _, __, one: is_bad(one.service_labels)
+    )
 
 
 def in_placement(monkeypatch):

@@ -57,7 +57,7 @@ def state(leases: Leases) -> Any:
         sorted(leases._ids._serial._taken.items()),
         sorted(leases._shared.items()),
         leases._recent.last(),
-        sorted(leases._published._by.items()),
+        sorted(leases._published._services_by_port.items()),
         sorted(leases._ingress),
     )
 

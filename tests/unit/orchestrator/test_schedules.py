@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model import JobStatus, Service, Swarm, TaskState, service_spec
-from pyswarm.orchestrator.schedules import LOOKS_MAX, WRONG_S, Schedules, run_due
+from pyswarm.orchestrator.schedules import CHECKS_PER_STEP_MAX, WRONG_CLOCK_S, Schedules, run_due
 from pyswarm.store import Store
 
 from .harness import WHY, Program, ReplicatedJob, World, a_spec
@@ -80,7 +80,7 @@ def test_schedules_wake_the_leader_when_a_run_is_due() -> None:
     store = Store()
     tx = store.begin(1, 1.0)
     tx.create(Swarm("swarm", format=2), WHY)
-    count = LOOKS_MAX + 2
+    count = CHECKS_PER_STEP_MAX + 2
     for number in range(count):
         status = JobStatus(1, HOUR + 60.0)  # as a manager of an older version left it
         spec = service_spec(f"job-{number}", image="job", schedule="0 * * * *")
@@ -91,12 +91,12 @@ def test_schedules_wake_the_leader_when_a_run_is_due() -> None:
     assert schedules.take_due(store, 1.5 * HOUR) == []
     assert schedules.take_due(store, 1.5 * HOUR) == []
     assert schedules.next() == 2 * HOUR
-    assert len(schedules.take_due(store, 2 * HOUR)) == LOOKS_MAX
+    assert len(schedules.take_due(store, 2 * HOUR)) == CHECKS_PER_STEP_MAX
     assert len(schedules.take_due(store, 2 * HOUR)) == 2
     assert schedules.next() is None  # until the services are written
     assert schedules.take_due(store, 2 * HOUR - 100.0) == []  # the clock was set back
     assert schedules.next() == 0.0 or schedules.next() == 2 * HOUR
-    behind = -2 * WRONG_S
+    behind = -2 * WRONG_CLOCK_S
     assert schedules.take_due(store, behind) == []
 
 

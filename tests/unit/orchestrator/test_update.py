@@ -25,7 +25,7 @@ from pyswarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.rollout import progress
 
 from .harness import WHY, EndpointSpec, Global, Program, World, a_spec
@@ -529,7 +529,7 @@ def on_trial(replicas: int = 5, after: int = 1, **update: object) -> World:
 def test_an_update_pauses_until_it_is_resumed(after: int, parallelism: int) -> None:
     world = on_trial(after=after, parallelism=parallelism)
     status = world.status(WEB)
-    assert status is not None and waits_for_person(status)
+    assert status is not None and is_paused_for_approval(status)
     words = f"update paused after {after} of 5 slots, to be resumed or rolled back"
     assert (status.message, status.slots_done) == (words, after)
     world.rebuild()
@@ -562,12 +562,12 @@ def test_failures_in_the_first_slots_pause_or_roll_back_as_ever() -> None:
     world.run(10)
     status = world.status(WEB)
     assert status is not None and status.state is UpdateState.PAUSED
-    assert "early termination" in status.message and not waits_for_person(status)
+    assert "early termination" in status.message and not is_paused_for_approval(status)
     world.programs["app:2"] = Program()
     world.resume(WEB)  # whoever resumes it knows of the failure
     world.run(30)
     status = world.status(WEB)
-    assert status is not None and waits_for_person(status)
+    assert status is not None and is_paused_for_approval(status)
     assert images(world) == ["app:1", "app:2", "app:2"]
 
 

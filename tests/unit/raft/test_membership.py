@@ -16,7 +16,7 @@ from pyswarm.raft import (
     Role,
     UpdateMember,
 )
-from pyswarm.raft.configuration import changed, decode_configuration, encode_configuration
+from pyswarm.raft.configuration import apply_change, decode_configuration, encode_configuration
 from pyswarm.raft.message import Removed, VoteReply, VoteRequest
 from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
@@ -413,7 +413,7 @@ def test_only_the_leader_changes_the_membership() -> None:
 
 def test_an_address_is_updated() -> None:
     configuration = Configuration((Member(1, True, b"old"), Member(2, False)), 3, 7)
-    after = changed(configuration, UpdateMember(1, b"new"))
+    after = apply_change(configuration, UpdateMember(1, b"new"))
     assert after.get(1) == Member(1, True, b"new")
     assert after.get(2) == Member(2, False)
     assert (after.next_member_id, after.epoch) == (3, 7)

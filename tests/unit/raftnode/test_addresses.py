@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import TICK_SECONDS, AddMember, UpdateMember
 from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.raftnode.addresses import is_anywhere
+from pyswarm.raftnode.addresses import is_wildcard
 from pyswarm.raftnode.transport import MemoryTransport, Receive, TcpTransport
 from pyswarm.storage import MemoryStorage
 from swarms import until
@@ -155,9 +155,9 @@ async def test_founders_on_wildcard_addresses_find_each_other_on_one_host(caplog
 
 
 def test_wildcard_address_is_rejected_in_a_multi_host_group() -> None:
-    assert is_anywhere("0.0.0.0:7001")
-    assert is_anywhere("[::]:7001")
-    assert not any(map(is_anywhere, ("10.0.0.1:7001", "[::1]:7001", "host:7001", "a", "")))
+    assert is_wildcard("0.0.0.0:7001")
+    assert is_wildcard("[::]:7001")
+    assert not any(map(is_wildcard, ("10.0.0.1:7001", "[::1]:7001", "host:7001", "a", "")))
     with pytest.raises(InvalidArgument, match=r"member 2 cannot be reached from 203.0.113.1:1"):
         Group().member(1, "a", {1: "203.0.113.1:1", 2: "0.0.0.0:7002"})
     with pytest.raises(InvalidArgument, match="names no host"):

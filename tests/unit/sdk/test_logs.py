@@ -18,7 +18,7 @@ from pyswarm.errors import NotFound, SwarmError, Unavailable, Unimplemented
 from pyswarm.ioutil.httpserver import Streaming
 from pyswarm.machine import Reason
 from pyswarm.model import LogDriver, Node, NodeState, Task, TaskSpec, TaskState
-from pyswarm.runtime.log_broker import LogQuery, Put
+from pyswarm.runtime.log_broker import LineSink, LogQuery
 from pyswarm.sdk.logs import INCOMPLETE, LogOptions, read_logs
 from pyswarm.store import Store
 from unit.docker.api.test_recorded_errors import INIT, hosted
@@ -34,7 +34,7 @@ class Desk:
         self.broken = broken
         self.asked: list[str] = []
 
-    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
         self.asked.append(query.task_id)
         if problem := self.broken.get(node_id):
             raise problem

@@ -12,7 +12,7 @@ from pyswarm.docker.registry.resolver import WARNING, ResolvedImage
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.images import ImageReference
 from pyswarm.model.resources import Platform
-from pyswarm.runtime.log_broker import LogQuery, Put
+from pyswarm.runtime.log_broker import LineSink, LogQuery
 
 
 class TaskLogs:
@@ -21,7 +21,7 @@ class TaskLogs:
     def __init__(self, client: EngineClient) -> None:
         self._client = client
 
-    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
         """Call ``await put(lines)`` for lines as they arrive. Raises the reason if some cannot be
         read."""
         lines = read_lines(
@@ -35,7 +35,7 @@ class TaskLogs:
         try:
             async with aclosing(lines):
                 async for line in lines:
-                    if query.takes(line):
+                    if query.includes(line):
                         await put((line,))
         except EngineRefusal as problem:
             raise error_from_response(problem.status, problem.message) from None
