@@ -1,9 +1,9 @@
 """A replicated state machine for any application; see :class:`~.node.RaftNode`.
 
-Read in this order: ``statemachine`` (what an application provides), ``node``, ``lifecycle`` (how it
-is run), ``bootstrap`` (how it starts); ``handshake``, ``peers`` and ``addresses`` (the other
-members), ``transport`` below them; ``snapshots``, ``outcomes`` (the errors that callers get),
-``clock`` and ``metrics``.
+Read in this order: ``statemachine`` (what an application provides), ``node`` (a member, and how it
+is run) and ``bootstrap`` (how it starts); then ``handshake``, ``peers`` and ``addresses`` (the
+other members), with ``transport`` below them; and finally ``forwarder``, ``snapshots`` and
+``clock``.
 """
 
 from __future__ import annotations
@@ -11,10 +11,14 @@ from __future__ import annotations
 from pyswarm.exports import export_classes
 from pyswarm.raft import DiskLost
 from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS
-from pyswarm.raftnode.lifecycle import run_raft
-from pyswarm.raftnode.metrics import RaftMetrics
-from pyswarm.raftnode.node import PROPOSE_SECONDS, SNAPSHOT_ENTRIES, RaftNode
-from pyswarm.raftnode.outcomes import RETRY_SECONDS
+from pyswarm.raftnode.node import (
+    PROPOSE_SECONDS,
+    RETRY_SECONDS,
+    SNAPSHOT_ENTRIES,
+    RaftMetrics,
+    RaftNode,
+    run_raft,
+)
 from pyswarm.raftnode.statemachine import SlicedStateMachine, StateMachine
 from pyswarm.raftnode.transport import MemoryTransport, RaftTransport, TcpTransport
 

@@ -7,10 +7,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from pyswarm.env import system_entropy
-from pyswarm.errors import SwarmError, from_wire
+from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import Entry, Replica
-from pyswarm.raftnode.outcomes import displaced_error
 from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
@@ -85,3 +84,8 @@ class ProposalForwarder:
         waiter = self.waiting.get(number)
         if waiter is not None:
             waiter.answer(place, None if error is None else from_wire(error))
+
+
+def displaced_error() -> Unavailable:
+    """Return the error for a proposal that is certainly not applied."""
+    return Unavailable("raft: the entry of another leader replaced the proposal")

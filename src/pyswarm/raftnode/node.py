@@ -21,9 +21,11 @@ answers once it has applied that entry itself. If the leader is lost in between,
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from math import inf
 from typing import Any, Generic, cast
@@ -32,11 +34,15 @@ import attrs
 import msgpack
 import trio
 
+from pyswarm.durations import Histogram as Histogram
 from pyswarm.env import Rng, system_entropy
-from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.errors import Cancelled, InvalidArgument, SwarmError, Unavailable
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.fork import check_not_forked
+from pyswarm.ioutil.loops import STOPPED, BackgroundLoop, trio_loop
 from pyswarm.ioutil.outcomes import with_unknown_outcome
+from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
 from pyswarm.raft import (
     TICK_SECONDS,
@@ -60,17 +66,7 @@ from pyswarm.raft.wire import from_form
 from pyswarm.raftnode.addresses import MemberAddresses, check_change
 from pyswarm.raftnode.bootstrap import load_initial_state, write_batch
 from pyswarm.raftnode.clock import TickClock
-from pyswarm.raftnode.forwarder import ProposalForwarder
-from pyswarm.raftnode.metrics import RaftMetrics
-from pyswarm.raftnode.outcomes import (
-    RETRY_SECONDS,
-    answer_readers,
-    displaced_error,
-    expire_waiters,
-    lost_error,
-    retry_until,
-    stopped_error,
-)
+from pyswarm.raftnode.forwarder import ProposalForwarder, displaced_error
 from pyswarm.raftnode.peers import MESSAGE, PROMPT_WAITERS_MAX, PUMP_ENTRIES, Frame, Peers
 from pyswarm.raftnode.snapshots import MemberSnapshots
 from pyswarm.raftnode.statemachine import (
@@ -84,10 +80,32 @@ from pyswarm.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.storage.errors import DiskFull, WriteFailed
 from pyswarm.storage.protocol import Batch, LogStorage, PolledStorage, Timed
 
+RETRY_SECONDS = 0.05
+"""The interval between two tries while there is no leader."""
+
 SNAPSHOT_ENTRIES = 10_000
 """The number of entries applied between two snapshots."""
 PROPOSE_SECONDS = 10.0
 """The default timeout of a proposal."""
+
+_SNAPSHOT_METHODS = ("status", "metrics")
+"""Plain methods that read several fields, which must not change meanwhile."""
+
+
+@attrs.frozen
+class RaftMetrics:
+    """One member at one moment. Counts begin with the member's start."""
+
+    status: Status
+    """The member's term, role, commit and applied index and number of elections, and on a leader
+    each follower's lag."""
+    syncs: Histogram | None
+    """How long the disk took for each group of writes, its sync included; None without a disk."""
+    proposals: int
+    """The number of proposals that were made on this member and applied."""
+    snapshots_taken: int
+    snapshots_installed: int
+    """The number of snapshots received from a leader."""
 
 
 class RaftNode(Generic[R_co]):
@@ -609,3 +627,130 @@ class RaftNode(Generic[R_co]):
         for waiters in (self._waiting, self._forwarder.waiting, self._reading):
             for waiter in waiters.values():
                 waiter.answer(None, stopped_error(self.failure, outcome="unknown"))
+
+
+def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
+    """Run a member while the block is open. The storage stays open: its owner closes it.
+
+    Under asyncio the member runs in a thread of its own, which also calls the state machine.
+
+    Raises ``WriteFailed`` when the disk has failed, which cancels the block; a full disk is waited
+    for, but raises ``DiskFull`` when a new group is started by force. Raises ``DiskLost`` when the
+    disk is not the one that the other members know, and ``OSError`` if the transport cannot listen
+    on its address. When the state machine could not make or restore a snapshot, its exception comes
+    in a group whose message names the method (``node.failure`` is a ``MachineFailed``).
+    """
+    return Startable("RaftNode", _running(node))
+
+
+@asynccontextmanager
+async def _running(node: RaftNode[R_co]) -> AsyncIterator[RaftNode[R_co]]:
+    loop = trio_loop()
+    with _callable_from_outside(node, loop) if isinstance(loop, BackgroundLoop) else nullcontext():
+        async with _driven(node):
+            yield node
+
+
+@contextmanager
+def _callable_from_outside(node: RaftNode, loop: BackgroundLoop) -> Iterator[None]:
+    """Send calls of the node's public methods to ``loop``. The wrappers are set on the object
+    rather than the class, so that proposals cost nothing more under trio."""
+
+    async def run(method: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return await loop.run(partial(method, node, *args, **kwargs))
+        except Cancelled as error:
+            if error.message != STOPPED:
+                raise
+            raise stopped_error(node.failure, outcome="unknown") from None
+
+    for name, method in inspect.getmembers(type(node), inspect.iscoroutinefunction):
+        if not name.startswith("_"):
+            setattr(node, name, partial(run, method))
+    for name in _SNAPSHOT_METHODS:
+        setattr(node, name, partial(loop.ask, getattr(node, name)))
+    try:
+        yield
+    finally:
+        for name in _SNAPSHOT_METHODS:
+            delattr(node, name)
+
+
+@asynccontextmanager
+async def _driven(node: RaftNode) -> AsyncIterator[None]:
+    try:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(node.transport.run, node.receive)
+            nursery.start_soon(node.drive)
+            try:
+                yield
+            finally:
+                node.end()
+                nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        failure = node.failure
+        if failure is not None:
+            others = group.split(lambda one: one is failure or one.__cause__ is failure)[1]
+            if others is None:  # only the failure and its effects
+                if isinstance(failure, MachineFailed):
+                    raise failure.group() from None
+                raise failure from None
+        with plain_errors():
+            raise
+
+
+async def retry_until(
+    timeout: float, once: Callable[[], Any], stopping: trio.Event, refuse: Callable[[], SwarmError]
+) -> Any:
+    """Retry until success, a final refusal, or ``timeout``."""
+    refusal: SwarmError = timeout_error()
+    with trio.move_on_after(checked_timeout(timeout)):
+        while not stopping.is_set():
+            refusal = timeout_error()  # an earlier refusal says nothing about this attempt
+            try:
+                return await once()
+            except Unavailable as error:
+                if error.outcome == "unknown":
+                    raise
+                refusal = error
+            await trio.sleep(RETRY_SECONDS)
+        refusal = refuse()
+    raise refusal
+
+
+def answer_readers(waiting: Mapping[Any, Waiter], ready: Ready) -> None:
+    """Answer the callers whose reads are confirmed, or aborted."""
+    for number, _ in ready.reads:
+        if (waiter := waiting.get(number)) is not None:
+            waiter.answer(None)
+    for number in ready.aborted_reads:
+        if (waiter := waiting.get(number)) is not None:
+            waiter.answer(None, Unavailable("raft: the leader changed"))
+
+
+def expire_waiters(waiting: dict[int, Waiter], now: float) -> None:
+    """Fail the callers whose deadline has passed."""
+    for index in [index for index, waiter in waiting.items() if waiter.deadline <= now]:
+        waiting.pop(index).answer(None, timeout_error())
+
+
+def lost_error() -> Unavailable:
+    """Return the error for a proposal of unknown outcome."""
+    return Unavailable(
+        "raft: the leader was lost before the proposal was committed",
+        hint="it may still be applied: only retry commands that are safe to apply twice",
+        outcome="unknown",
+    )
+
+
+def timeout_error() -> Unavailable:
+    """Return the error for a timeout."""
+    return Unavailable("raft: no answer in time", outcome="unknown")
+
+
+def stopped_error(cause: BaseException | None = None, **how: Any) -> Unavailable:
+    """Return the error for a member that was stopped or removed, or that failed."""
+    why = "" if cause is None else f": {cause}"
+    error = Unavailable(f"raft: this member has stopped{why}", **how)
+    error.__cause__ = cause
+    return error

@@ -7,13 +7,11 @@ certificate, which the node keeps in its own state.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import attrs
 import trio
 
-from pyswarm.agent import LogLine
 from pyswarm.ca import JoinToken
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.ioutil import addresses
@@ -23,13 +21,10 @@ from pyswarm.model import Identity, NodeDescription, Swarm
 from pyswarm.node import RecoveredLog
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.record import NodeRecord
-from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.network import Network
-from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining, wire
+from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
 from pyswarm.runtime.tls.external import issue
-from pyswarm.runtime.usage import UsageRequest, UsageResponse
 
 NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
@@ -257,110 +252,3 @@ async def join_by_certificate(
         location.close()
         raise
     return location, reply, credentials
-
-
-def refusal_logger(
-    observe: Callable[[str, str, dict[str, Any]], None],
-) -> Callable[[str, dict[str, Any]], None]:
-    """Return a function that logs rejected messages. A malformed message from a member is logged as
-    a warning, once for each new error. All others are logged at debug level."""
-    known: dict[str, str] = {}
-
-    def refused(reason: str, fields: dict[str, Any]) -> None:
-        node, error = fields.get("node", ""), fields.get("error", "")
-        is_new_error = reason == "garbage" and bool(node) and known.get(node) != error
-        if is_new_error:
-            known[node] = error
-        observe(
-            "peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields}
-        )
-
-    return refused
-
-
-def start_certificates(
-    network: Network, node: RunningNode, disk: Disk, nursery: trio.Nursery
-) -> None:
-    """Issue certificates to others (as a manager), and renew the node's own one."""
-    if not isinstance(network, NodeNetwork):
-        return
-    from pyswarm.runtime.tls.registrar import Registrar, Renewer
-
-    endpoint = network.endpoint
-    assert endpoint is not None
-
-    def report(event: str, level: str, fields: dict[str, Any]) -> None:
-        log_event(node.machine.config.description.hostname, event, level, fields)
-        node.observer.event(event, fields)
-
-    def on_renewal_late(fields: dict[str, Any]) -> None:
-        report("certificate.late", "warning", fields)
-
-    endpoint.on_refused = refusal_logger(report)
-    registrar = Registrar(node, endpoint, nursery)
-    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)
-
-
-# -- the wire form of the log broker's messages
-
-_STREAMS = ("stdout", "stderr")
-
-
-def _encode_response(response: LogsResponse) -> Any:
-    lines = [(line.stream, line.time, line.data) for line in response.lines]
-    return (response.stream, response.question, lines, response.ended, response.error)
-
-
-def _decode_response(content: Any) -> LogsResponse:
-    stream, question, lines, ended, error = content
-    check = wire.check_plain
-    if error is not None:
-        check(error, dict)
-        check(error.get("details"), dict)
-    return LogsResponse(
-        check(stream, int),
-        check(question, int),
-        tuple([_decode_line(*line) for line in lines]),
-        check(ended, bool),
-        error,
-    )
-
-
-def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
-    if stream not in _STREAMS:
-        raise InvalidArgument("a log line has an unknown stream")
-    return LogLine(stream, wire.check_plain(time, float, int), wire.check_plain(data, bytes))
-
-
-def _decode_request(content: Any) -> LogsRequest:
-    stream, question, task_id, since, follow, tail, stdout, stderr = content
-    check = wire.check_plain
-    query = LogQuery(
-        check(task_id, str),
-        check(since, float, int),
-        check(follow, bool),
-        None if tail is None else check(tail, int),
-        check(stdout, bool),
-        check(stderr, bool),
-    )
-    return LogsRequest(check(stream, int), check(question, int), query)
-
-
-wire.register(
-    40,
-    LogsRequest,
-    wire.Sender.MANAGER,
-    encode=lambda asked: (asked.stream, asked.question, *attrs.astuple(asked.query)),
-    decode=_decode_request,
-)
-wire.register(41, LogsCancel, wire.Sender.MANAGER)
-wire.register(
-    42,
-    LogsResponse,
-    wire.Sender.MEMBER,
-    lane=wire.Lane.BULK,
-    encode=_encode_response,
-    decode=_decode_response,
-)
-wire.register(43, UsageRequest, wire.Sender.MANAGER)
-wire.register(44, UsageResponse, wire.Sender.MEMBER)

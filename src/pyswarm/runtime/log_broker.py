@@ -19,9 +19,10 @@ import trio
 
 from pyswarm.agent import LogLine, TaskGone
 from pyswarm.env import system_entropy
-from pyswarm.errors import SwarmError, Unavailable, from_wire
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, from_wire
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.tls import wire
 
 # The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
 BATCH_LINES_MAX = 256
@@ -286,3 +287,66 @@ async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
         error = batches.error.to_wire() if batches.error is not None else None
         return LogsResponse(request.stream, request.question, (), True, error)
     return LogsResponse(request.stream, request.question)
+
+
+# -- the wire form of the messages
+
+_STREAMS = ("stdout", "stderr")
+
+
+def _encode_response(response: LogsResponse) -> Any:
+    lines = [(line.stream, line.time, line.data) for line in response.lines]
+    return (response.stream, response.question, lines, response.ended, response.error)
+
+
+def _decode_response(content: Any) -> LogsResponse:
+    stream, question, lines, ended, error = content
+    check = wire.check_plain
+    if error is not None:
+        check(error, dict)
+        check(error.get("details"), dict)
+    return LogsResponse(
+        check(stream, int),
+        check(question, int),
+        tuple([_decode_line(*line) for line in lines]),
+        check(ended, bool),
+        error,
+    )
+
+
+def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
+    if stream not in _STREAMS:
+        raise InvalidArgument("a log line has an unknown stream")
+    return LogLine(stream, wire.check_plain(time, float, int), wire.check_plain(data, bytes))
+
+
+def _decode_request(content: Any) -> LogsRequest:
+    stream, question, task_id, since, follow, tail, stdout, stderr = content
+    check = wire.check_plain
+    query = LogQuery(
+        check(task_id, str),
+        check(since, float, int),
+        check(follow, bool),
+        None if tail is None else check(tail, int),
+        check(stdout, bool),
+        check(stderr, bool),
+    )
+    return LogsRequest(check(stream, int), check(question, int), query)
+
+
+wire.register(
+    40,
+    LogsRequest,
+    wire.Sender.MANAGER,
+    encode=lambda request: (request.stream, request.question, *attrs.astuple(request.query)),
+    decode=_decode_request,
+)
+wire.register(41, LogsCancel, wire.Sender.MANAGER)
+wire.register(
+    42,
+    LogsResponse,
+    wire.Sender.MEMBER,
+    lane=wire.Lane.BULK,
+    encode=_encode_response,
+    decode=_decode_response,
+)

@@ -21,6 +21,7 @@ from pyswarm.model.value import value
 from pyswarm.runtime.log_broker import Broker
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
+from pyswarm.runtime.tls import wire
 
 RESPONSE_TIMEOUT_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
 USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
@@ -117,3 +118,7 @@ class UsageBroker(Broker):
     async def _answer(self, addr: str, request: UsageRequest) -> None:
         with trio.move_on_after(RESPONSE_TIMEOUT_S):
             self._node.send(addr, UsageResponse(request.number, await self._measure(request.tasks)))
+
+
+wire.register(43, UsageRequest, wire.Sender.MANAGER)
+wire.register(44, UsageResponse, wire.Sender.MEMBER)

@@ -18,7 +18,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeDescription, Role
 from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import Counters, MemoryNetwork, TlsNetwork
-from pyswarm.runtime.tls import Credentials, TlsEndpoint, joining, registrar
+from pyswarm.runtime.tls import Credentials, TlsEndpoint, joining, renewer
 from pyswarm.runtime.tls.exchange import CertificateRequest
 from pyswarm.storage import MemoryDirectory
 from swarms import WAIT_S, executor, until
@@ -206,7 +206,7 @@ async def test_failed_renewal_is_logged_and_retried(
 
     monkeypatch.setattr(renewal, "renewal_time", lambda *_: time.time() + 0.2)
     monkeypatch.setattr(renewal, "retry_delay", lambda failures, rng: 0.1)
-    monkeypatch.setattr(registrar, "RENEW_ANSWER_S", 0.5)
+    monkeypatch.setattr(renewer, "RENEW_ANSWER_S", 0.5)
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with joined(founder.addr, token, observer=Listening()) as worker:

@@ -36,7 +36,6 @@ from pyswarm.node.messages import (
     StopNotice,
 )
 from pyswarm.raft.message import VoteRequest
-from pyswarm.runtime.location import refusal_logger
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.tls import connection, wire
 from pyswarm.runtime.tls.exchange import (
@@ -52,6 +51,7 @@ from pyswarm.runtime.tls.exchange import (
     RootRequest,
     RootResponse,
 )
+from pyswarm.runtime.tls.renewer import refusal_logger
 from pyswarm.runtime.usage import TaskUsage, UsageRequest, UsageResponse
 from swarms import until
 from unit.runtime.tls.test_endpoint import Peer, peers

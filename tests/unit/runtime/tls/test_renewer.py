@@ -17,7 +17,7 @@ from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.session import ManagerAddress, Trust
 from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.runtime.tls.keyfiles import CertificateRecord
-from pyswarm.runtime.tls.registrar import Renewer
+from pyswarm.runtime.tls.renewer import Renewer
 from pyswarm.storage import MemoryDirectory
 from swarms import until
 from unit.runtime.tls.test_endpoint import NOW, ROOT, Peer, peers

@@ -28,10 +28,10 @@ from pyswarm.runtime import callers
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, PreparedNode, Settings, described
 from pyswarm.runtime.commit_hint import restore_commit_hint, save_commit_hints
 from pyswarm.runtime.ipam_drivers import IpamDrivers
-from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm.runtime.tls import TlsNetwork
+from pyswarm.runtime.tls.renewer import start_certificates
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import POLL_S, wait_joined, wait_ready
 from pyswarm.storage import MemoryDirectory
