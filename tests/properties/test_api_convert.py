@@ -246,6 +246,7 @@ def read(body: Any) -> ServiceSpec:
     return service_spec_of(GoStruct(SERVICE_SPEC.convert(body, "")))
 
 
+@pytest.mark.long
 @given(services)
 @settings(max_examples=120, deadline=None)
 def test_service_spec_round_trips_through_json(spec: ServiceSpec) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network, ip_network
 from itertools import islice, pairwise
 
+import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm.ipam import (
@@ -134,6 +135,7 @@ class PlainPool:
         return next((str(block) for block in reversed(self.blocks) if self.free(block)), None)
 
 
+@pytest.mark.long
 @given(
     pools=st.lists(
         st.sampled_from(["10.0.0.0/24", "10.0.1.0/25", "10.0.1.64/26", "10.0.1.0/24"]),

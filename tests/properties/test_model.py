@@ -81,6 +81,7 @@ def _fits(mapping: dict[str, Any]) -> bool:
 CLASSES: list[Any] = [*KINDS.values(), Request, session.Assignments, session.ReportStatus]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 @settings(max_examples=15, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
@@ -105,6 +106,7 @@ def test_applying_a_diff_turns_the_old_value_into_the_new(old: Task, new: Task) 
     assert replace(old, **fields) == new
 
 
+@pytest.mark.long
 @given(
     st.recursive(st.none() | st.integers() | text, lambda s: st.lists(s) | st.dictionaries(text, s))
 )

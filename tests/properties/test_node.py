@@ -145,6 +145,7 @@ def test_each_command_happens_exactly_once(steps: list[Any], seed: int) -> None:
     client.finish()
 
 
+@pytest.mark.long
 @settings(max_examples=30)
 @given(
     st.lists(st.tuples(st.sampled_from(NAMES), st.integers(0, 5)), min_size=1, max_size=10),

@@ -35,6 +35,7 @@ def spoiled(right: bytes, edits: list[tuple[int, int, bytes]]) -> bytes:
     return right
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", PARSERS)
 @settings(max_examples=60)
 @given(st.data())

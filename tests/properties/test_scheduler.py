@@ -283,6 +283,7 @@ def steps(world: World) -> Iterator[None]:
         yield
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())
 def test_scheduler_matches_the_reference_after_any_changes(data: st.DataObject) -> None:
@@ -362,6 +363,7 @@ def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -
         assert world.twin().schedule(world.now) == []
 
 
+@pytest.mark.long
 @settings(max_examples=50)
 @given(st.data())
 def test_never_over_committed_and_constraints_never_violated(data: st.DataObject) -> None:
@@ -603,6 +605,7 @@ class Packing(World):
                 break
 
 
+@pytest.mark.long
 @settings(max_examples=50)
 @given(st.data(), st.sampled_from([64, 0]))
 def test_ordered_packing_matches_an_exhaustive_search(data: st.DataObject, slack: int) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import AlreadyExists, Compacted, NotFound, OutOfSequence, SwarmError
@@ -317,6 +318,7 @@ def check_questions(reader: Reader, naive: Naive) -> None:
     assert _ids(reader.nodes_by_hostname("ALPHA")) == _ids(hosts)
 
 
+@pytest.mark.long
 @settings(max_examples=120)
 @given(st.lists(st.tuples(st.integers(0, 14), st.integers(0, 200)), min_size=40, max_size=80))
 def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:

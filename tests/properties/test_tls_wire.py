@@ -135,6 +135,7 @@ plain = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=400, deadline=None)
 @given(st.sampled_from([kind.number for kind in wire.kinds()]), plain)
 def test_any_content_is_a_message_or_refused(number: int, content: Any) -> None:
@@ -161,6 +162,7 @@ def test_unknown_protocol_version_is_rejected() -> None:
         wire.decode(msgpack.packb((9, 13, {})))
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(wire.Lane), st.integers(0, 200_000)), max_size=8),

@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 
 import attrs
 import pydantic
+import pytest
 from hypothesis import given, strategies as st
 
 from pyswarm import InvalidArgument
@@ -184,6 +185,7 @@ def test_supported_values_come_back_unchanged(spec: Any) -> None:
     assert shape(as_object(spec)) == shape(through_a_call(spec)) == shape(spec)
 
 
+@pytest.mark.long
 @given(specs(doubtful))
 def test_any_value_comes_back_unchanged_or_is_refused_with_its_field(spec: Any) -> None:
     for send in (as_object, through_a_call):

@@ -23,6 +23,7 @@ SEEDS = 9
 CHUNK = 3
 
 
+@pytest.mark.long
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_service_lifecycle_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="life", seconds=45.0)

@@ -11,6 +11,7 @@ from pyswarm.sim.campaign import run
 CHUNK = 3
 
 
+@pytest.mark.long
 @pytest.mark.seeds("first", range(0, 2 * CHUNK, CHUNK))
 def test_stacks_stay_consistent_under_faults(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workers=2, workload="stacks", seconds=40.0)

@@ -47,6 +47,7 @@ def test_regression_seeds_report_no_false_violations(seed: int) -> None:
     assert SHORT.play(seed).violations == ()
 
 
+@pytest.mark.long
 def test_a_campaign_has_every_kind_of_fault() -> None:
     counted: dict[str, int] = {}
     for seed in range(6):

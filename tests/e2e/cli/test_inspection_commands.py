@@ -123,6 +123,7 @@ def test_health_check_output_is_shown_in_explanations_but_not_in_docker_ps(folde
     trio.run(see)
 
 
+@pytest.mark.long
 def test_example_reports_the_effect_of_losing_a_node(folder: Path) -> None:
     example = Path(__file__).parents[3] / "examples" / "existing_swarm.py"
     command = [sys.executable, str(example), f"unix://{folder}/docker.sock"]

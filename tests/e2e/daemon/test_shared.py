@@ -76,6 +76,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.long
 def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-c", OWNER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
@@ -147,6 +148,7 @@ def test_sharing_requires_a_state_directory_on_disk() -> None:
         Cluster.open_or_init(MemoryDirectory(), shared=True)
 
 
+@pytest.mark.long
 async def test_a_takeover_without_a_quorum_serves_stale_reads_and_outlasts_the_timeout(
     tmp_path: Path,
 ) -> None:

@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.ioutil.capabilities import can_make_namespaces
@@ -106,6 +108,7 @@ async def test_a_task_finds_another_on_another_node() -> None:
             assert await said(cluster, "by-files", port, constraints=here_only) == [task.name]
 
 
+@pytest.mark.long
 def test_the_example_finds_a_service_by_its_name() -> None:
     example = Path(__file__).parents[3] / "examples" / "names.py"
     done = subprocess.run(

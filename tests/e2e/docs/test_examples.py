@@ -39,17 +39,20 @@ def test_custom_orchestrator_keeps_services_running() -> None:
     assert not [line for line in told if line.startswith("steady.1 ended")]
 
 
+@pytest.mark.long
 def test_the_database_operator_backs_up_and_cleans_up() -> None:
     assert _run("database_operator.py") == (0, "orders {'running': 2}\nbacked up\nleft: [] []\n")
     assert len((EXAMPLES / "database_operator.py").read_text().splitlines()) <= 60
 
 
+@pytest.mark.long
 def test_the_failover_operator_promotes_a_replica() -> None:
     output = "the primary is orders-node-2\nthe primary is orders-node-3\n"
     assert _run("failover_operator.py") == (0, output)
     assert len((EXAMPLES / "failover_operator.py").read_text().splitlines()) <= 50
 
 
+@pytest.mark.long
 def test_the_gpu_queue_does_what_the_guide_shows() -> None:
     code, output = _run("gpu_queue.py")
     assert code == 0 and output.endswith("left: []\n")
@@ -57,6 +60,7 @@ def test_the_gpu_queue_does_what_the_guide_shows() -> None:
     assert len((EXAMPLES / "gpu_queue.py").read_text().splitlines()) <= 100
 
 
+@pytest.mark.long
 def test_job_farm_reports_the_log_and_exit_code_of_each_job() -> None:
     code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
     assert code == 1
@@ -82,6 +86,7 @@ def test_dask_finishes_on_autoscaled_workers_although_one_is_killed() -> None:
     assert emptied == "scaled to 0 workers"
 
 
+@pytest.mark.long
 def test_a_web_application_survives_its_broken_workers() -> None:
     program = [sys.executable, str(EXAMPLES / "web_workers.py"), "0"]
     with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:

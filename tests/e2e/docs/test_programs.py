@@ -35,13 +35,14 @@ def test_released_programs_run_if_they_differ_from_current_ones(
     ]
 
 
-@pytest.mark.parametrize(
-    "program",
-    [
-        pytest.param(one, id=one.place, marks=[pytest.mark.long] if one.is_released else [])
-        for one in programs()
-    ],
-)
+def case(program: Program):
+    """The programs of these pages start daemons or another pytest, which takes seconds."""
+    is_slow = program.place.startswith(("docs/testing.md", "docs/docker.md", "docs/daemon.md"))
+    marks = [pytest.mark.long] if program.is_released or is_slow else []
+    return pytest.param(program, id=program.place, marks=marks)
+
+
+@pytest.mark.parametrize("program", [case(one) for one in programs()])
 def test_documented_program_runs(
     program: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -76,6 +76,7 @@ def wait_until_gone(pids: set[int]) -> None:
         assert time.monotonic() < give_up, left
 
 
+@pytest.mark.long
 def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
     program = start(tmp_path, TODAYS)
     out, err = program.communicate(timeout=300)

@@ -157,6 +157,7 @@ async def test_commands_are_applied_while_a_snapshot_is_taken_and_are_not_in_it(
     assert len(machine.commands) > applied
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_snapshot_arriving_during_a_restore_is_installed(clock) -> None:
     async with group(machine=Slices, snapshot_entries=100, tick_seconds=TICK) as swarm:

@@ -65,6 +65,7 @@ async def test_frames_of_all_sizes_arrive_whole_and_in_order(contexts) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_send_queue_for_a_slow_peer_is_bounded(contexts) -> None:
     here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
     one, other = TcpTransport(here, **contexts), TcpTransport(there, **contexts)

@@ -51,6 +51,7 @@ async def test_the_only_manager_renews_itself(tmp_path: Path, days_ago: float) -
         assert [config.name for config in await manager.configs.list()] == ["precious"]
 
 
+@pytest.mark.long
 async def test_a_whole_swarm_returns_without_its_removed_node(tmp_path: Path) -> None:
     """The workers start first, and the two managers have no quorum until both have renewed."""
     roles = {"second": "manager", "worker": "worker", "removed": "worker"}

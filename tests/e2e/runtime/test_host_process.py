@@ -123,6 +123,7 @@ with Cluster.open(state) as cluster:
 """
 
 
+@pytest.mark.long
 @LINUX
 def test_a_forked_child_holds_no_lock_or_port_and_cannot_call(tmp_path: Path) -> None:
     run(FORKS, tmp_path, *free_ports(2))

@@ -235,6 +235,7 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
 # -- strangers
 
 
+@pytest.mark.long
 async def test_thousand_idle_connections_do_not_block_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -196,6 +196,7 @@ def test_trio(local_swarm):
 """
 
 
+@pytest.mark.long
 def test_pytest_fixtures_work_in_a_user_project(tmp_path: Path) -> None:
     """In a pytest of its own, as a user's project has it."""
     (tmp_path / "test_theirs.py").write_text(TESTS)

@@ -45,6 +45,7 @@ async def test_logs_support_streams_tail_and_details() -> None:
             web.logs(bogus=1)  # type: ignore[call-arg]
 
 
+@pytest.mark.long
 async def test_slow_log_reader_gets_every_line_with_bounded_buffering() -> None:
     """What it does not take stays in the task's log on its node; only a few batches are ahead."""
     script = f"i=0; while [ $i -lt {MANY} ]; do echo $i; i=$((i+1)); done; sleep 600 & wait"

@@ -116,6 +116,7 @@ def temporary(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
     assert not node_processes()
 
 
+@pytest.mark.long
 def test_importable_parts_run_in_the_child_and_report_to_the_application(caplog, temporary):
     caplog.set_level(logging.INFO)
     observer, executor = Counters(), CallableExecutor()

@@ -243,6 +243,7 @@ def test_stacks_are_managed_through_the_blocking_api() -> None:
         shop.remove(timeout=WAIT_S)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 def test_stack_example_prints_the_expected_output() -> None:
     program = Path(__file__).parents[3] / "examples" / "stack.py"

@@ -47,6 +47,7 @@ async def test_a_stack_update_may_use_the_room_of_the_task_that_it_stops(tmp_pat
             assert (len(change.starts), len(change.waits)) == (starts, 1 - starts)
 
 
+@pytest.mark.long
 def test_the_production_example_passes():
     example = runpy.run_path(str(Path(__file__).parents[3] / "examples" / "test_production.py"))
     tests = [test for name, test in example.items() if name.startswith("test_")]

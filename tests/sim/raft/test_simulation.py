@@ -29,6 +29,7 @@ def test_fault_free_history_makes_progress_with_a_stable_leader() -> None:
     assert simulation.stats["done"] > 200
 
 
+@pytest.mark.long
 def test_same_seed_gives_the_same_history() -> None:
     code = "from pyswarm.testing.raft.sim import Simulation; print(Simulation(3).run())"
     stories = {
