@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
-from pyswarm.errors import Compacted, InvalidArgument
+from pyswarm.errors import Compacted, InvalidArgument, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.machine import Caller, Reason
 from pyswarm.model import (
@@ -33,7 +33,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import StoreBackend
+from pyswarm.sdk.backends.protocols import StoreBackend, has_node
 from pyswarm.sdk.streams import Stream
 
 if TYPE_CHECKING:
@@ -274,7 +274,25 @@ class _EventSource:
 
     async def open(self) -> None:
         """Start the watch. Raises ``Compacted`` if the history does not reach back far enough."""
-        store = await self._member.barrier()
+        try:
+            await self._start()
+        except Unavailable:
+            if not has_node(self._member) or self._member.has_stopped:
+                raise
+            # There is no leader, so the watch starts in `take`, once there is one.
+
+    def _can_resume_locally(self) -> bool:
+        """Return whether this node has applied the position to resume at, so that it needs no
+        leader."""
+        member, after = self._member, self._after
+        if not has_node(member) or not member.is_manager or self._called_at is not None:
+            return False
+        if isinstance(after, Position):
+            after = after.version if after.epoch == member.epoch else None
+        return isinstance(after, int) and member.store.has_swarm and after <= member.store.version
+
+    async def _start(self) -> None:
+        store = self._member.store if self._can_resume_locally() else await self._member.barrier()
         self._epoch = self._member.epoch
         after = version_of(self._after, self._epoch)
         if self._called_at is not None and after is not None:
@@ -290,8 +308,14 @@ class _EventSource:
 
     async def take(self) -> list[Event] | None:
         """Return the events committed since the last call; None once the node has stopped."""
-        member, watch = self._member, self._watch
-        assert watch is not None
+        member = self._member
+        while (watch := self._watch) is None:
+            try:
+                await self._start()
+            except Unavailable:
+                if member.has_stopped:
+                    return None
+                await member.wait_changed()
         while not (commits := self._take_new(watch)):
             if member.has_stopped:
                 return None

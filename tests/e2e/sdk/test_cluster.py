@@ -28,6 +28,7 @@ from pyswarm.node.whatif import AddService, ChangeService, Drain, Lose, Remove, 
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.sdk import Blocked, Converged, Failed
 from pyswarm.storage import MemoryDirectory
+from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, one_node, until
 
 
@@ -355,6 +356,22 @@ async def test_what_if_changes_nothing() -> None:
         assert (await cluster.status()).version == version
         assert [service.name for service in await cluster.services.list()] == ["web"]
         assert cluster.node.availability is Availability.ACTIVE
+
+
+async def test_events_begin_and_resume_without_a_leader() -> None:
+    async with LocalSwarm(managers=2, workers=0, virtual_time=True) as swarm:
+        cluster = swarm["node-1"]
+        await cluster.configs.create("before", b"x")
+        await swarm.crash("node-2")
+        await swarm.advance(5)
+        async with (
+            cluster.events(after=0, kinds=["config"]) as events,
+            cluster.events(kinds=["config"]) as from_now,
+        ):
+            assert (await anext(events)).name == "before"
+            await swarm.restart("node-2")
+            await cluster.configs.create("after", b"x")
+            assert (await anext(events)).name == (await anext(from_now)).name == "after"
 
 
 async def test_reading_compacted_history_raises_compacted() -> None:
