@@ -128,6 +128,13 @@ class ObjectRequests(ApiObject, target="objects"):
         return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
 
 
+async def register_finalizers(backend: Backend) -> None:
+    """Register the finalizers of controllers that began here without a leader. Call this before a
+    removal, which must not overtake them. It covers every kind, because owned objects go too."""
+    for kind in sorted(backend.unregistered_finalizers):
+        await ObjectRequests(backend)._set_finalizer(kind, True)
+
+
 class _StoreUpdates:
     """The updates of one kind in this node's store."""
 

@@ -22,7 +22,7 @@ from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
-from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
+from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 from pyswarm.sdk.operations import ApiObject, in_caller, local, local_stream
 from pyswarm.sdk.streams import Stream
 
@@ -186,10 +186,8 @@ class ObjectHandle(ApiObject, Generic[S]):
         If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
         until that has succeeded. ``force`` removes it without waiting for that.
         """
-        requests, kind = ObjectRequests(self._backend), self._resource.spec.kind
-        if kind in self._backend.unregistered_finalizers:  # the removal must not overtake it
-            await requests._set_finalizer(kind, True)
-        await requests._remove(self.id, force)
+        await register_finalizers(self._backend)
+        await ObjectRequests(self._backend)._remove(self.id, force)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ObjectHandle) and self.id == other.id

@@ -22,7 +22,7 @@ from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm.sdk.networks import NetworkHandle, network_spec
-from pyswarm.sdk.object_requests import check_not_worker
+from pyswarm.sdk.object_requests import check_not_worker, register_finalizers
 from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
 from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
@@ -309,6 +309,8 @@ async def transaction(member: Backend) -> AsyncIterator[ClusterTransaction]:
     changes = [await _with_payload(write) for write in tx._writes]
     if changes:
         await member.wait_cleaned_up()
+        if any(write[:2] == ("remove", "object") for write in changes):
+            await register_finalizers(member)
         tx._is_sent = True
         await TransactionRequests(tx._fenced_backend())._commit(changes)
 

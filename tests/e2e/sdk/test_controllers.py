@@ -615,3 +615,30 @@ async def test_a_block_with_a_finalizer_begins_without_a_leader() -> None:
             await orders.remove()
             await trio.sleep(30)
     assert finalized[-1:] == [True]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+async def test_a_removal_does_not_overtake_the_registration_of_a_finalizer(
+    in_transaction: bool, monkeypatch
+) -> None:
+    finalized = []
+
+    async def note(db, cluster):
+        finalized.append(db.pending_delete)
+
+    monkeypatch.setattr("pyswarm.sdk.controllers.RETRY_S", 100.0)  # the removal comes first
+    async with LocalSwarm(managers=2, workers=0, virtual_time=True) as swarm:
+        cluster = swarm["node-1"]
+        orders = await cluster.objects(Database).create("orders", Database())
+        await swarm.crash("node-2")
+        await swarm.advance(5)
+        async with cluster.controller(Database, note, finalize=note):
+            await swarm.advance(30)
+            await swarm.restart("node-2")
+            if in_transaction:
+                async with cluster.transaction() as tx:
+                    tx.objects(Database).remove(orders)
+            else:
+                await orders.remove()
+            await swarm.advance(100)
+    assert finalized[-1:] == [True]
