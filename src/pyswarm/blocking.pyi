@@ -843,8 +843,10 @@ class Cluster(Block[Cluster]):
         and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
         if the cluster is closed meanwhile, and ``DeadlineExceeded``.
         """
-    def object_kinds(self) -> builtins.list[str]:
-        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
+    def object_kinds(self, *, stale: bool = False) -> builtins.list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
+        ``stale``, no leader is needed.
+        """
 
 class Controller(Singleton):
     """This process's part in a controller, from :meth:`Cluster.controller`."""
@@ -1187,8 +1189,8 @@ class ConfigHandle(Handle[Config]):
     created_at: float
     updated_at: float
     owner: str
-    def data(self) -> bytes:
-        """Return the payload: configs are not secret."""
+    def data(self, *, stale: bool = False) -> bytes:
+        """Return the payload: configs are not secret. With ``stale``, no leader is needed."""
     def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a config can change."""
     def remove(self) -> None:

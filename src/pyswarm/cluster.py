@@ -685,11 +685,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.jobs.run_job(self, job)
 
     @local
-    async def object_kinds(self) -> list[str]:
-        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
+    async def object_kinds(self, *, stale: bool = False) -> list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
+        ``stale``, no leader is needed."""
         require(self._backend, "objects")
         return sorted(
-            {one.spec.kind for one in await sdk.ObjectRequests(self._backend)._list_all()}
+            {one.spec.kind for one in await sdk.ObjectRequests(self._backend)._list_all(stale)}
         )
 
     @reads

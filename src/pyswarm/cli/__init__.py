@@ -1,4 +1,4 @@
-"""Internal: ``pyswarm`` in a terminal: thin commands over the packages that do the work.
+"""Internal: the ``pyswarm`` command line, a thin layer over the packages that do the work.
 
 The commands need the ``cli`` extra. The base install has the entry point too, so that ``pyswarm``
 without the extra prints one line that names the missing packages.

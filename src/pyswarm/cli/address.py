@@ -48,12 +48,12 @@ def default_state_dir() -> Path:
     return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "pyswarm"
 
 
-def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+def _store_in_context(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value is not None:
         ctx.meta[TYPED_ADDRESS] = value
 
 
-def _choose(ctx: click.Context, param: click.Parameter, value: str | None) -> str:
+def _choose_address(ctx: click.Context, param: click.Parameter, value: str | None) -> str:
     typed: str | None = ctx.meta.get(TYPED_ADDRESS) if value is None else value
     address = typed or os.environ.get("PYSWARM_ON") or os.environ.get("PYSWARM_CONTROL")
     if not address and typed is not None:  # an unset shell variable must not select another swarm
@@ -78,10 +78,10 @@ def _address_options(*names: str, **settings: Any) -> Callable[[Any], Any]:
     return lambda command: address(secret_file(command))
 
 
-ON = _address_options("--on", callback=_remember, expose_value=False)
+ON = _address_options("--on", callback=_store_in_context, expose_value=False)
 """The options of a group, which apply to its commands."""
 
-CONTROL = _address_options("--on", "--control", "control", callback=_choose)
+CONTROL = _address_options("--on", "--control", "control", callback=_choose_address)
 """The options of a command, whose parameter ``control`` receives the chosen address."""
 
 STALE = click.option(

@@ -22,6 +22,7 @@ from pyswarm.cli.completion import completion
 from pyswarm.cli.containers import container, execute, inspect, volume
 from pyswarm.cli.events import events, objects
 from pyswarm.cli.locks import lock
+from pyswarm.cli.names import HAS_FAILED
 from pyswarm.cli.networks import network
 from pyswarm.cli.nodes import node
 from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
@@ -52,7 +53,10 @@ class SwarmGroup(click.Group):
 
     def invoke(self, ctx: click.Context) -> Any:
         with _reporting_errors(ctx):
-            return super().invoke(ctx)
+            result = super().invoke(ctx)
+        if ctx.meta.get(HAS_FAILED):
+            ctx.exit(EXIT_REFUSED)
+        return result
 
 
 @contextmanager
@@ -103,9 +107,9 @@ def pyswarm() -> None:
 @pyswarm.command()
 def demo() -> None:
     """Demonstrate a swarm of five nodes in this process."""
-    from pyswarm.cli import demo as story
+    from pyswarm.cli import demo as demonstration
 
-    story.run()
+    demonstration.run()
 
 
 @pyswarm.command()
@@ -219,9 +223,9 @@ def daemon(**options: Any) -> None:
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, lambda *_: None)
 
-    from pyswarm.cli import daemon as process
+    from pyswarm.cli import daemon as daemon_process
 
-    process.run(options)
+    daemon_process.run(options)
 
 
 @pyswarm.command()
@@ -271,17 +275,17 @@ def backup(source: Path, target: Path, stale: bool, as_json: bool) -> None:
     control socket. No key is needed, and encrypted data stays encrypted. To back up a manager that
     is embedded in a program, call `await cluster.backup(path)`.
     """
-    made = _backed_up(source, target, stale)
+    made = _back_up(source, target, stale)
     if as_json:
-        form = {"path": str(made.path), "files": len(made.files), "bytes": made.size}
-        print_json({**form, "locked": made.locked})
+        result = {"path": str(made.path), "files": len(made.files), "bytes": made.size}
+        print_json({**result, "locked": made.locked})
         return
     print_line(f"{made.path}: {len(made.files)} files, {made.size} bytes")
     if made.locked:
         print_line("It is locked: keep the swarm's unlock key too, in another place.")
 
 
-def _backed_up(source: Path, target: Path, stale: bool) -> Backup:
+def _back_up(source: Path, target: Path, stale: bool) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
     from pyswarm.daemon.paths import control_socket
     from pyswarm.runtime.backup import copy_stopped
@@ -318,14 +322,14 @@ def restore(
     """
     import trio
 
-    from pyswarm.sdk.backends.local.backup import restore as restored
+    from pyswarm.sdk.backends.local.backup import restore as restore_backup
     from pyswarm.secretstore import UnlockKey
 
     if unlock_key == "-":
         unlock_key = click.prompt("Please enter unlock key", hide_input=True, err=True)
     key = UnlockKey.parse(unlock_key) if unlock_key else None
     node_id = trio.run(
-        partial(restored, source, state_dir, unlock_key=key, advertise_addr=advertise_addr)
+        partial(restore_backup, source, state_dir, unlock_key=key, advertise_addr=advertise_addr)
     )
     print_line(f"{state_dir}: manager {node_id} of a new cluster; start it with Cluster.open")
     print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(str(state_dir))}`")

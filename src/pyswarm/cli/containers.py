@@ -18,8 +18,9 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, engine_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.names import remove_each
 from pyswarm.cli.options import AliasGroup
-from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows
+from pyswarm.cli.output import JSON, print_inspected, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 
@@ -254,11 +255,8 @@ def ls(quiet: bool, control: str, as_json: bool) -> None:
 def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Remove volumes that no task uses, with their data."""
 
-    async def remove(client: EngineClient) -> None:
-        paths = [f"/volumes/{quote(name, safe='')}" for name in names]
-        for method in ("GET", "DELETE"):  # a misspelt name removes none of them
-            for path in paths:
-                await client.ask(method, path)
+    def remove(name: str) -> None:
+        path = f"/volumes/{quote(name, safe='')}"
+        _with_engine(control, lambda client: client.ask("DELETE", path))
 
-    _with_engine(control, remove)
-    print_result({"removed": names}, *(f"{name}: removed" for name in names))
+    remove_each(names, remove)

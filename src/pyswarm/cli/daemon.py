@@ -1,4 +1,4 @@
-"""``pyswarm daemon`` in a terminal: parses the options, and logs to standard error."""
+"""``pyswarm daemon``: converts the options to a configuration, and logs to standard error."""
 
 from __future__ import annotations
 

@@ -27,25 +27,25 @@ from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.testing import LocalSwarm
 
-PATIENCE_S = 30.0  # how long any step may take before the demonstration fails
+STEP_TIMEOUT_S = 30.0  # how long any step may take before the demonstration fails
 HEARTBEAT_S = 2.0
 """Shorter than Docker's 5 s, with which a lost node is noticed only after half a minute."""
 
-INTERRUPTED = 130  # a shell's status for a program that Ctrl-C ended
+EXIT_INTERRUPTED = 130  # a shell's status for a program that Ctrl-C ended
 CLOCK = ("/bin/sh", "-c", "while :; do date; sleep 1; done")
 WEB = (sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "0")
 
 
-class Story:
+class Demonstration:
     """The steps of the demonstration, in order."""
 
     def __init__(self, swarm: LocalSwarm, screen: Screen) -> None:
         self.swarm = swarm
         self.screen = screen
         self.cluster: Cluster = swarm["node-2"]
-        """The swarm through node-2: any manager would do, but this one is never crashed."""
+        """The connection through node-2, the manager that is never crashed."""
 
-    async def tell(self) -> None:
+    async def run_steps(self) -> None:
         """Run all steps."""
         await self.cluster.update(heartbeat_period=HEARTBEAT_S)
         web = await self.create()
@@ -64,7 +64,7 @@ class Story:
             "web", image="host", command=WEB, replicas=6, restart_delay=1.0
         )
         await self.converged(web)
-        await self.show_places(web)
+        await self.show_placement(web)
         return web
 
     async def kill_a_process(self, web: ServiceHandle) -> None:
@@ -93,7 +93,7 @@ class Story:
         await self.until(lambda: self.are_elsewhere(web, lost), "its tasks run elsewhere")
         same = [task for task in await web.running() if task.id in before and is_alive(task.pid)]
         self.screen.say(f"{len(same)} processes on the other nodes ran on, untouched")
-        await self.show_places(web)
+        await self.show_placement(web)
         await self.converged(clock)
         await self.swarm.restart(name)
         await self.until(lambda: self.is_ready(name), f"{name} is back")
@@ -103,7 +103,7 @@ class Story:
     async def other_leader(self) -> Cluster:
         """Return the leader. On a busy computer node-2 may have become the leader; it then
         transfers its leadership."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(STEP_TIMEOUT_S):
             while (leader := await self.swarm.leader()) is self.cluster:
                 await cast("Member", leader._backend).call(HandOver())
                 await trio.sleep(0.1)
@@ -116,10 +116,10 @@ class Story:
         await node.drain()
         await self.until(lambda: self.is_empty(node), "node-4 is empty")
         await self.converged(web)
-        await self.show_places(web)
+        await self.show_placement(web)
         await node.activate()
         await trio.sleep(1.0)
-        await self.show_places(web)
+        await self.show_placement(web)
         self.screen.say("nothing moves back: Swarm does not rebalance by itself")
 
     async def scale_and_update(self, web: ServiceHandle) -> None:
@@ -127,10 +127,10 @@ class Story:
         self.screen.step(5, "scale to 9, down to 3, update with parallelism 2, roll back")
         await web.scale(9)
         await self.converged(web)
-        await self.show_places(web)
+        await self.show_placement(web)
         await web.scale(3)
         await self.converged(web)
-        await self.show_places(web)
+        await self.show_placement(web)
         await web.update(command=CLOCK, parallelism=2, monitor=1)
         await self.screen.watch(web)
         await self.converged(web)
@@ -146,17 +146,17 @@ class Story:
             "agent", image="host", command=CLOCK, mode="global"
         )
         await self.converged(everywhere)
-        await self.show_places(everywhere)
+        await self.show_placement(everywhere)
         picky = await self.cluster.services.create(
             "fast", image="host", command=CLOCK, replicas=2, constraints=["node.labels.disk==ssd"]
         )
-        outcome = await picky.wait_converged(timeout=PATIENCE_S)
+        outcome = await picky.wait_converged(timeout=STEP_TIMEOUT_S)
         assert isinstance(outcome, Blocked), outcome
         self.screen.say(f"fast: {outcome.reason}")
         await (await self.cluster.nodes.get("node-5")).label(disk="ssd")
         self.screen.say("label node-5 disk=ssd")
         await self.converged(picky)
-        await self.show_places(picky)
+        await self.show_placement(picky)
 
     async def networks_and_secrets(self) -> None:
         """Allocate subnets from the pools; give a task a config and a secret as files."""
@@ -180,7 +180,7 @@ class Story:
             secrets=["password"],
         )
         await self.converged(reader)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(STEP_TIMEOUT_S):
             async for line in reader.logs(follow=True):
                 self.screen.say(f"reader says: {line.data.decode()}")
                 break
@@ -193,22 +193,22 @@ class Story:
         assert not await self.cluster.check(), "an invariant is broken"
         self.screen.say("and nothing was done; all invariants hold")
 
-    # -- seeing -----------------------------------------------------------------------------
+    # -- waiting and reporting
 
     async def converged(self, service: ServiceHandle) -> None:
         """Wait until every task runs."""
-        await service.wait_converged(timeout=PATIENCE_S)
+        await service.wait_converged(timeout=STEP_TIMEOUT_S)
 
     async def until(self, condition: Any, what: str) -> None:
         """Wait until an asynchronous condition holds."""
-        with trio.move_on_after(PATIENCE_S):
+        with trio.move_on_after(STEP_TIMEOUT_S):
             while True:
                 if await condition():
                     return
                 await trio.sleep(0.05)
-        raise AssertionError(f"{what}: not within {PATIENCE_S:g} s")
+        raise AssertionError(f"{what}: not within {STEP_TIMEOUT_S:g} s")
 
-    async def show_places(self, service: ServiceHandle) -> None:
+    async def show_placement(self, service: ServiceHandle) -> None:
         """Show how many of its tasks run on each node."""
         nodes = {node.id: node.name for node in await self.cluster.nodes.list()}
         counts: dict[str, int] = {}
@@ -237,7 +237,7 @@ class Story:
         return str((await self.cluster.nodes.get(name)).state) == "ready"
 
 
-async def tell(screen: Screen, pids: set[int]) -> None:
+async def run_steps(screen: Screen, pids: set[int]) -> None:
     """Run all steps; add the process ids of the tasks to ``pids``, for a check afterwards."""
     with tempfile.TemporaryDirectory(prefix="pyswarm-") as state_dir:
         screen.step(0, "a swarm of 3 managers and 2 workers in this process")
@@ -249,12 +249,12 @@ async def tell(screen: Screen, pids: set[int]) -> None:
             default_addr_pools=("10.20.0.0/16", "10.30.0.0/16"),
             subnet_size=26,
         ) as swarm:
-            story = Story(swarm, screen)
+            demo = Demonstration(swarm, screen)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(screen.redraw, story.cluster)
-                nursery.start_soon(screen.follow, story.cluster)
-                nursery.start_soon(note_pids, story.cluster, pids)
-                await story.tell()
+                nursery.start_soon(screen.redraw, demo.cluster)
+                nursery.start_soon(screen.follow, demo.cluster)
+                nursery.start_soon(collect_pids, demo.cluster, pids)
+                await demo.run_steps()
                 nursery.cancel_scope.cancel()
             screen.step(9, "stop everything")
 
@@ -265,7 +265,7 @@ async def running_program(service: ServiceHandle) -> str:
     return container.command[0] if container else ""
 
 
-async def note_pids(cluster: Cluster, pids: set[int]) -> None:
+async def collect_pids(cluster: Cluster, pids: set[int]) -> None:
     """Add the process id of every task that starts to ``pids``, until cancelled."""
     async for event in cluster.events(kinds=["task"]):
         if isinstance(event.new, Task) and event.new.pid:
@@ -279,7 +279,7 @@ def run() -> None:
     interrupted = False
     with screen.shown():
         try:
-            trio.run(tell, screen, pids)
+            trio.run(run_steps, screen, pids)
         except KeyboardInterrupt:
             interrupted = True
             screen.step(9, "interrupted: stop everything")
@@ -290,4 +290,4 @@ def run() -> None:
             raise SystemExit(f"left behind: processes {left}, threads {threads}")
         screen.say(f"no process, no thread and no file is left; {screen.seconds:.1f} s in all")
     if interrupted:
-        raise SystemExit(INTERRUPTED)
+        raise SystemExit(EXIT_INTERRUPTED)

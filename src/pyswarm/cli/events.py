@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import click
 
-from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
@@ -52,30 +52,30 @@ def events(filters: tuple[str, ...], after: str | None, control: str, as_json: b
     kinds = wanted.pop("type", None)
     with connected(control) as cluster, cluster.events(after, kinds=kinds) as stream:
         waiting_for("")
-        nodes = {node.id: node.name for node in cluster.nodes.list()}
+        nodes = {node.id: node.name for node in cluster.nodes.list(stale=True)}
         for event in stream:
             if event.kind == "node":
                 nodes[event.id] = event.name
-            facts = _facts(event, nodes)
-            if not all(facts.get(key) in values for key, values in wanted.items()):
+            fields = _filter_values(event, nodes)
+            if not all(fields.get(key) in values for key, values in wanted.items()):
                 continue
             if as_json:
                 print_json(event.to_dict())
-            elif line := _sentence(event, nodes):
+            elif line := _describe_event(event, nodes):
                 print_line(f"{format_time(event.time)}  {line}")
 
 
-def _facts(event: Event, nodes: Mapping[str, str]) -> dict[str, str]:
+def _filter_values(event: Event, nodes: Mapping[str, str]) -> dict[str, str]:
     """Return the values of an event that filters compare with."""
     from pyswarm.model import Task
 
-    facts = {"event": event.action, event.kind: event.name}
+    fields = {"event": event.action, event.kind: event.name}
     if isinstance(task := event.new or event.old, Task):
-        facts |= {"service": task.service_name, "node": nodes.get(task.node_id, "")}
-    return facts
+        fields |= {"service": task.service_name, "node": nodes.get(task.node_id, "")}
+    return fields
 
 
-def _sentence(event: Event, nodes: Mapping[str, str]) -> str:
+def _describe_event(event: Event, nodes: Mapping[str, str]) -> str:
     """Describe an event; "" for the intermediate steps of a task."""
     from pyswarm.orchestrator.event_messages import describe_change
 
@@ -92,20 +92,28 @@ class _AnySpec:
 @click.argument("kind", required=False)
 @click.argument("name", required=False)
 @PRETTY
+@STALE
 @CONTROL
 @JSON
-def objects(kind: str | None, name: str | None, pretty: bool, control: str, as_json: bool) -> None:
+def objects(
+    kind: str | None, name: str | None, pretty: bool, stale: bool, control: str, as_json: bool
+) -> None:
     """List the objects that applications have stored, or print one.
 
     Without KIND, the objects of all kinds are listed.
     """
     with connected(control) as cluster:
         if kind and name:
-            found = cluster.objects(_AnySpec, kind=kind).get(name)
+            found = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale)
             print_objects(found.to_dict(), pretty=pretty)
             return
-        kinds = [kind] if kind else cluster.object_kinds()
-        rows = [x.to_dict() for one in kinds for x in cluster.objects(_AnySpec, kind=one).list()]
+        only_stale = {"stale": True} if stale else {}  # older daemons do not know the keyword
+        kinds = [kind] if kind else cluster.object_kinds(**only_stale)
+        rows = [
+            x.to_dict()
+            for one in kinds
+            for x in cluster.objects(_AnySpec, kind=one).list(stale=stale)
+        ]
 
     def status(row: dict[str, Any]) -> str:
         if row["error"] or row["pending_delete"]:

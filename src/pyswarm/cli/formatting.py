@@ -20,7 +20,7 @@ TEMPLATE = "pyswarm.format"
 TABLE = "table "
 
 
-def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+def _store_in_context(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value is None:
         ctx.meta.pop(TEMPLATE, None)
     else:
@@ -32,7 +32,7 @@ def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> 
 def _option(*flags: str) -> Callable[[Any], Any]:
     text = "Print each entry with a Go template, such as '{{.ID}}'. '{{json .}}' shows all fields."
     return click.option(
-        *flags, metavar="TEMPLATE", callback=_remember, expose_value=False, help=text
+        *flags, metavar="TEMPLATE", callback=_store_in_context, expose_value=False, help=text
     )
 
 
@@ -46,7 +46,7 @@ def chosen_template() -> str | None:
     return None if ctx is None else ctx.meta.get(TEMPLATE)
 
 
-def expanded(template: str, data: object) -> str:
+def expand_template(template: str, data: object) -> str:
     """Expand a template. Raises ``TemplateError``, whose hint lists the available fields."""
     from pyswarm.templating import TemplateError, expand
 
@@ -85,4 +85,6 @@ def table_cells(template: str, rows: Iterable[Mapping[str, Any]]) -> list[list[s
     if not rows:
         return []
     heading = {name: name.upper() for name in rows[0]}
-    return [expanded(template.removeprefix(TABLE), row).split("\t") for row in (heading, *rows)]
+    return [
+        expand_template(template.removeprefix(TABLE), row).split("\t") for row in (heading, *rows)
+    ]

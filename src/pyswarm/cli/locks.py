@@ -1,4 +1,4 @@
-"""``pyswarm lock``: shows an operator who holds each lock, and takes one away."""
+"""``pyswarm lock``: lists the holders and waiters of locks, and releases locks by force."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.output import JSON, print_result, print_rows
 from pyswarm.cli.payloads import created
@@ -20,13 +20,14 @@ def lock() -> None:
 
 @lock.command()
 @click.argument("name", required=False, shell_complete=names_of("locks"))
+@STALE
 @CONTROL
 @JSON
-def ls(name: str | None, control: str, as_json: bool) -> None:
+def ls(name: str | None, stale: bool, control: str, as_json: bool) -> None:
     """List the holders and waiters of all locks, or of the lock NAME."""
     with connected(control) as cluster:
-        found = cluster.locks.list(name)
-        hostnames = {one.id: one.hostname for one in cluster.nodes.list()}
+        found = cluster.locks.list(name, stale=stale)
+        hostnames = {one.id: one.hostname for one in cluster.nodes.list(stale=stale)}
     rows = [
         {
             **one.to_dict(),

@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.names import for_each_name, remove_named
 from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
 from pyswarm.cli.output import (
     JSON,
@@ -19,10 +20,9 @@ from pyswarm.cli.output import (
     print_rows,
     print_warning,
 )
-from pyswarm.cli.removal import remove_named
 from pyswarm.model import IPAMConfig, IPAMOptions, Network
 
-SEVERAL = click.argument(
+NAMES = click.argument(
     "names", metavar="NETWORK...", nargs=-1, required=True, shell_complete=names_of("networks")
 )
 
@@ -118,7 +118,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
 
 
 @network.command()
-@SEVERAL
+@NAMES
 @PRETTY
 @INSPECT_FORMAT
 @STALE
@@ -127,19 +127,19 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
 def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about networks, as JSON."""
 
-    def as_in_docker(one: Network) -> dict[str, Any]:
+    def to_engine_api(one: Network) -> dict[str, Any]:
         from pyswarm.docker.api.convert.networks import show_network
         from pyswarm.docker.api.versions import MAX_VERSION
 
         return show_network(one, MAX_VERSION)
 
     with connected(control) as cluster:
-        found = [cluster.networks.get(name, stale=stale).value for name in names]
-    print_inspected(found, as_in_docker, pretty=pretty)
+        found = for_each_name(names, lambda name: cluster.networks.get(name, stale=stale).value)
+    print_inspected(found, to_engine_api, pretty=pretty)
 
 
 @network.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:

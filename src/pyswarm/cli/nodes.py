@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import NODES
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import QUIET_LIST, WAITING, AliasGroup, check_detach, filter_option, pairs
 from pyswarm.cli.output import JSON, PRETTY, print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, NodeHandle
 
 NODE = click.argument("name", metavar="NODE", shell_complete=NODES)
-SEVERAL = click.argument("names", metavar="NODE...", nargs=-1, required=True, shell_complete=NODES)
+NAMES = click.argument("names", metavar="NODE...", nargs=-1, required=True, shell_complete=NODES)
 
 
 @click.group(cls=AliasGroup)
@@ -40,11 +41,15 @@ def _get(cluster: Cluster, name: str, *, stale: bool = False) -> NodeHandle:
 def _change(
     control: str, names: tuple[str, ...], done: str, change: Callable[[NodeHandle], None]
 ) -> None:
-    """Change each node, after all of them have been found."""
+    """Apply ``change`` to each named node. ``done`` is the word that reports a success."""
+
+    def change_one(name: str) -> NodeHandle:
+        found = _get(cluster, name)
+        change(found)
+        return found
+
     with connected(control, write=True) as cluster:
-        nodes = [_get(cluster, name) for name in names]
-        for one in nodes:
-            change(one)
+        nodes = for_each_name(names, change_one)
     print_result({done: [one.name for one in nodes]}, *(f"{one.name}: {done}" for one in nodes))
 
 
@@ -80,13 +85,13 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
     def role(row: dict[str, Any]) -> str:
         return ", ".join([row["role"], *(key for key in ("leader", "unreachable") if row[key])])
 
-    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+    def extra_template_fields(row: dict[str, Any]) -> dict[str, object]:
         state = "Leader" if row["leader"] else "Unreachable" if row["unreachable"] else "Reachable"
         words = {key: row[key].title() for key in ("status", "availability")}
         return {**words, "manager_status": state if row["role"] == "manager" else ""}
 
     columns = ("id", "hostname", "status", "availability", role, "version", "labels")
-    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
+    print_rows(rows, *columns, quiet=quiet, extra_template_fields=extra_template_fields)
 
 
 @node.command()
@@ -94,11 +99,11 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
 @TASK_OPTIONS
 def ps(names: tuple[str, ...], **options: Any) -> None:
     """List the tasks of the named nodes, or of this one."""
-    list_tasks({"node": list(names or ["self"])}, **options)
+    list_tasks("node", names or ["self"], **options)
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @PRETTY
 @INSPECT_FORMAT
 @STALE
@@ -107,10 +112,10 @@ def ps(names: tuple[str, ...], **options: Any) -> None:
 def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about nodes, as JSON."""
     with connected(control) as cluster:
-        nodes = [_get(cluster, name, stale=stale).value for name in names]
+        nodes = for_each_name(names, lambda name: _get(cluster, name, stale=stale).value)
         managers = {one.node_id: one for one in cluster.status().managers}
 
-    def as_in_docker(one: Node) -> dict[str, Any]:
+    def to_engine_api(one: Node) -> dict[str, Any]:
         from pyswarm.docker.api.convert.nodes import show_node
 
         state = managers.get(one.id)
@@ -118,7 +123,7 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
             return show_node(one, False, "unknown")
         return show_node(one, state.is_leader, state.reachability)
 
-    print_inspected(nodes, as_in_docker, pretty=pretty)
+    print_inspected(nodes, to_engine_api, pretty=pretty)
 
 
 @node.command()
@@ -184,7 +189,7 @@ def drain(
     Waits until the node is empty and the replacements run, and exits 1 if they cannot. The node
     stays drained until `pyswarm node activate`.
     """
-    from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, showing
+    from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, show_progress
 
     check_detach(detach, timeout)
     with connected(control, write=True) as cluster:
@@ -194,7 +199,7 @@ def drain(
         else:
             deadline = Deadline(timeout)
             moves = MoveProgress(cluster, [task.value for task in drained.tasks()])
-            with showing(moves, quiet=quiet):
+            with show_progress(moves, quiet=quiet):
                 drained.drain(order=order, wait=True, timeout=timeout)
                 outcomes = [deadline.wait_converged(one) for one in moves.replicated()]
             check_outcomes(outcomes, f"{drained.name} is drained, but ")
@@ -202,7 +207,7 @@ def drain(
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
@@ -214,7 +219,7 @@ def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def pause(names: tuple[str, ...], control: str, as_json: bool) -> None:
@@ -239,7 +244,7 @@ def label(
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
@@ -248,7 +253,7 @@ def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
@@ -257,7 +262,7 @@ def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 
 
 @node.command()
-@SEVERAL
+@NAMES
 @click.option("-f", "--force", is_flag=True, help="Remove a worker even if it is not down.")
 @CONTROL
 @JSON

@@ -19,7 +19,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.formatting import TABLE, chosen_template, expanded, table_cells, template_fields
+from pyswarm.cli.formatting import (
+    TABLE,
+    chosen_template,
+    expand_template,
+    table_cells,
+    template_fields,
+)
 from pyswarm.model.strings import CONTROL_CHARACTERS, printable, printable_document, printable_lines
 
 if TYPE_CHECKING:
@@ -150,19 +156,21 @@ def print_objects(value: Any, *, pretty: bool) -> None:
 
 
 def print_inspected(
-    objects: Sequence[Any], as_in_docker: Callable[[Any], object], *, pretty: bool
+    objects: Sequence[Any], to_engine_api: Callable[[Any], object], *, pretty: bool
 ) -> None:
     """Print objects in full, or each one through the template of ``--format``."""
-    template = _template(is_contradicted=pretty)
+    template = _template(has_other_format=pretty)
     if template is None:
         print_objects([x if isinstance(x, dict) else x.to_dict() for x in objects], pretty=pretty)
     else:
-        print_output("".join(f"{expanded(template, as_in_docker(one))}\n" for one in objects))
+        print_output(
+            "".join(f"{expand_template(template, to_engine_api(one))}\n" for one in objects)
+        )
 
 
-def _template(*, is_contradicted: bool) -> str | None:
+def _template(*, has_other_format: bool) -> str | None:
     template = chosen_template()
-    if template is not None and (is_contradicted or wants_json()):
+    if template is not None and (has_other_format or wants_json()):
         raise click.UsageError("--format cannot be combined with --json, --pretty or --quiet")
     return template
 
@@ -211,11 +219,11 @@ def print_rows(
     rows: Sequence[dict[str, Any]],
     *columns: Column,
     quiet: bool = False,
-    in_templates: Callable[[dict[str, Any]], Mapping[str, object]] = lambda row: {},
+    extra_template_fields: Callable[[dict[str, Any]], Mapping[str, object]] = lambda row: {},
 ) -> None:
     """Print a list as a table, as JSON or through ``--format``; with ``quiet``, only the ids.
 
-    ``in_templates`` returns the fields of a row that Docker's templates have in addition.
+    ``extra_template_fields`` returns the fields of a row that Docker's templates have in addition.
     """
 
     def cell(row: dict[str, Any], column: Column) -> str:
@@ -224,10 +232,10 @@ def print_rows(
             return ", ".join(f"{key}={one}" for key, one in value.items())
         return ", ".join(value) if isinstance(value, list) else str(value)
 
-    if (template := _template(is_contradicted=quiet)) is not None:
-        fields = [template_fields({**row, **in_templates(row)}) for row in rows]
+    if (template := _template(has_other_format=quiet)) is not None:
+        fields = [template_fields({**row, **extra_template_fields(row)}) for row in rows]
         if not template.startswith(TABLE):
-            print_output("".join(f"{expanded(template, one)}\n" for one in fields))
+            print_output("".join(f"{expand_template(template, one)}\n" for one in fields))
         elif cells := table_cells(template, fields):
             table(cells[0], cells[1:])
     elif quiet:
@@ -299,8 +307,8 @@ def print_tasks(
         for task in tasks
     ]
 
-    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+    def extra_template_fields(row: dict[str, Any]) -> dict[str, object]:
         return {"desired_state": row["desired"].title(), "current_state": row["state"].title()}
 
     columns = ("id", "name", "image", "node", "desired", "state", "error")
-    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
+    print_rows(rows, *columns, quiet=quiet, extra_template_fields=extra_template_fields)

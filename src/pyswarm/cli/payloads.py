@@ -9,9 +9,9 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.names import for_each_name, remove_named
 from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
 from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
-from pyswarm.cli.removal import remove_named
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
 
@@ -19,7 +19,7 @@ from pyswarm.model.serializable import to_json
 def _group(kind: str, summary: str) -> click.Group:
     """Return the commands for ``cluster.secrets`` or ``cluster.configs``."""
     collection = f"{kind}s"
-    several = click.argument(
+    names_argument = click.argument(
         "names", metavar="NAME...", nargs=-1, required=True, shell_complete=names_of(collection)
     )
 
@@ -69,31 +69,39 @@ def _group(kind: str, summary: str) -> click.Group:
             {"id": x.id, "name": x.name, "created_at": x.created_at, "labels": dict(x.spec.labels)}
             for x in found
         ]
-        print_rows(rows, "id", "name", created, "labels", quiet=quiet, in_templates=_times)
+        print_rows(rows, "id", "name", created, "labels", quiet=quiet, extra_template_fields=_times)
 
     @group.command(help=f"Print {collection} as JSON. Only a config includes its content.")
-    @several
+    @names_argument
     @PRETTY
     @INSPECT_FORMAT
+    @STALE
     @CONTROL
     @JSON
-    def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+    def inspect(
+        names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool
+    ) -> None:
         from pyswarm.docker.api.convert.payloads import show_config, show_secret
 
-        rows, in_docker = [], {}
+        in_docker: dict[str, object] = {}
+
+        def read(name: str) -> dict[str, Any]:
+            one = getattr(cluster, collection).get(name, stale=stale)
+            row: dict[str, Any] = one.to_dict()
+            if kind == "secret":
+                in_docker[one.id] = show_secret(one.value)
+                return row
+            # A daemon of an older release does not know the keyword.
+            data = b"" if one.spec.driver else one.data(stale=True) if stale else one.data()
+            in_docker[one.id] = show_config(one.value, data)
+            return row | {"data": data.decode(errors="replace") if pretty else to_json(data)}
+
         with connected(control) as cluster:
-            for one in [getattr(cluster, collection).get(name) for name in names]:
-                rows.append(one.to_dict())
-                if kind == "secret":
-                    in_docker[one.id] = show_secret(one.value)
-                    continue
-                data = b"" if one.spec.driver else one.data()
-                in_docker[one.id] = show_config(one.value, data)
-                rows[-1]["data"] = data.decode(errors="replace") if pretty else to_json(data)
+            rows = for_each_name(names, read)
         print_inspected(rows, lambda row: in_docker[row["id"]], pretty=pretty)
 
     @group.command(help=f"Remove {collection} that no service uses.")
-    @several
+    @names_argument
     @CONTROL
     @JSON
     def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:

@@ -42,12 +42,12 @@ if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, ServiceHandle
 
 POLL_S = 0.25
-IDLE_FACTOR = 4  # the pause is this many times as long as the poll, which spares a large swarm
+IDLE_FACTOR = 4  # the pause is this many times as long as the poll, to limit a large swarm's load
 JOIN_S = 5.0  # a poll that waits for a leader must not delay the end of the command
 
 
 @attrs.frozen
-class Trouble:
+class TaskProblem:
     """A task that failed or has no node, with its last output."""
 
     task_id: str
@@ -71,23 +71,25 @@ class Row:
     done: int
     total: int
     activity: str
-    trouble: Trouble | None = None
+    problem: TaskProblem | None = None
 
 
 def diagnose(
     cluster: Cluster, task: Task, tasks: Iterable[Task], nodes: Mapping[str, str]
-) -> Trouble:
+) -> TaskProblem:
     """Describe a task that failed or has no node. ``tasks`` are all tasks of its service."""
     found = cluster.explain(task)
     if is_unplaced(task):
-        return Trouble(task.id, f"{label(task, nodes)} waits: {specific_reason(found) or task.err}")
+        return TaskProblem(
+            task.id, f"{label(task, nodes)} waits: {specific_reason(found) or task.err}"
+        )
     waiting = (
         one.start_after
         for one in tasks
         if place_of(one) == place_of(task) and one.desired_state is TaskState.READY
     )
     text = f"{label(task, nodes)} {describe_task(task, nodes)}: {describe_problem(task)}"
-    return Trouble(task.id, text, found.last_lines, max(waiting, default=0.0))
+    return TaskProblem(task.id, text, found.last_lines, max(waiting, default=0.0))
 
 
 class ServiceProgress:
@@ -100,7 +102,7 @@ class ServiceProgress:
         self._changed_at = {one.id: one.updated_at for one in services}
         self._began = time.time()
         self._is_monitored = is_monitored
-        self._troubles: dict[str, Trouble] = {}
+        self._problems: dict[str, TaskProblem] = {}
 
     def services(self) -> list[ServiceHandle]:
         """Return those of the services that still exist."""
@@ -114,11 +116,11 @@ class ServiceProgress:
             service, tasks = handle.value, [one.value for one in handle.tasks()]
             done, total = self._count(handle, tasks)
             note = describe_error(service_note(service))
-            activity = note or _activity(tasks, nodes)
+            activity = note or _describe_activity(tasks, nodes)
             if done == total and not note and (is_final or not activity):
-                activity = self._finished(service, is_final)
+                activity = self._final_activity(service, is_final)
             rows.append(
-                Row(handle.name, done, total, activity, self._trouble(service, tasks, nodes))
+                Row(handle.name, done, total, activity, self._latest_problem(service, tasks, nodes))
             )
         return rows
 
@@ -126,15 +128,15 @@ class ServiceProgress:
         progress = service.progress()
         return progress.done, progress.wanted
 
-    def _finished(self, service: Service, is_final: bool) -> str:
+    def _final_activity(self, service: Service, is_final: bool) -> str:
         if is_job(service):
             return "completed"
         is_verifying = self._is_monitored and not is_final
         return "verifying that the tasks keep running" if is_verifying else "running"
 
-    def _trouble(
+    def _latest_problem(
         self, service: Service, tasks: Sequence[Task], nodes: Mapping[str, str]
-    ) -> Trouble | None:
+    ) -> TaskProblem | None:
         """Return the latest problem since the service was changed. One from before this command
         counts only while the service still suffers from it."""
         since = self._changed_at[service.id]
@@ -145,9 +147,9 @@ class ServiceProgress:
         )
         if task is None:
             return None
-        known = self._troubles.get(service.id)
+        known = self._problems.get(service.id)
         if known is None or known.task_id != task.id or is_unplaced(task) or not known.retry_at:
-            known = self._troubles[service.id] = diagnose(self._cluster, task, tasks, nodes)
+            known = self._problems[service.id] = diagnose(self._cluster, task, tasks, nodes)
         return known
 
 
@@ -175,11 +177,11 @@ class MoveProgress(ServiceProgress):
         replaced = {x.slot for x in live if x.state is TaskState.RUNNING and x.id not in moving}
         return len(replaced.intersection(moving.values())), len(moving)
 
-    def _finished(self, service: Service, is_final: bool) -> str:
+    def _final_activity(self, service: Service, is_final: bool) -> str:
         return "moved" if isinstance(service.spec.mode, Replicated) else "stopped"
 
 
-def _activity(tasks: Sequence[Task], nodes: Mapping[str, str]) -> str:
+def _describe_activity(tasks: Sequence[Task], nodes: Mapping[str, str]) -> str:
     """Describe a task that is stopping or starting; "" if there is none."""
     for task in tasks:
         if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
@@ -198,8 +200,8 @@ Show = Callable[[Sequence[Row], str], None]
 """Shows rows, and the error of the last poll if it failed."""
 
 
-def _lines(as_json: bool) -> Show:
-    """Return a display that prints what has changed. With ``--json``, it only warns of trouble."""
+def _line_display(as_json: bool) -> Show:
+    """Return a display that prints what has changed. With ``--json``, it only warns of problems."""
     seen: dict[tuple[str, str], object] = {}
 
     def is_new(name: str, part: str, value: object) -> bool:
@@ -211,8 +213,8 @@ def _lines(as_json: bool) -> Show:
             line = f"{row.name}: {row.done}/{row.total} {row.activity}".rstrip()
             if is_new(row.name, "state", line) and not as_json:
                 print_line(line, err=True)
-            if row.trouble is not None and is_new(row.name, "trouble", row.trouble):
-                for text in row.trouble.lines()[: 1 if as_json else None]:
+            if row.problem is not None and is_new(row.name, "problem", row.problem):
+                for text in row.problem.lines()[: 1 if as_json else None]:
                     line = f"{row.name}: {text}"
                     print_warning(line, as_json=True) if as_json else print_line(line, err=True)
         if is_new("", "error", error):
@@ -221,16 +223,16 @@ def _lines(as_json: bool) -> Show:
     return show
 
 
-def _frame(rows: Sequence[Row], error: str, height: int) -> Text:
+def _render_frame(rows: Sequence[Row], error: str, height: int) -> Text:
     """Return the rows as a terminal shows them. Unfinished ones come first if they do not fit."""
     from rich.text import Text
 
     if len(rows) > height // 2:
-        rows = sorted(rows, key=lambda row: (row.trouble is None, row.done == row.total))
+        rows = sorted(rows, key=lambda row: (row.problem is None, row.done == row.total))
     width = max((len(row.name) for row in rows), default=0)
     lines = [Text(printable(error), "red")] if error else []
     for row in rows:
-        colour = "green" if row.done == row.total else "red" if row.trouble else "yellow"
+        colour = "green" if row.done == row.total else "red" if row.problem else "yellow"
         lines.append(
             Text.assemble(
                 (printable(row.name.ljust(width)), "bold"),
@@ -238,11 +240,11 @@ def _frame(rows: Sequence[Row], error: str, height: int) -> Text:
                 printable(f"  {row.done}/{row.total}  {row.activity}"),
             )
         )
-        lines += [Text(f"  {printable(x)}") for x in (row.trouble.lines() if row.trouble else ())]
+        lines += [Text(f"  {printable(x)}") for x in (row.problem.lines() if row.problem else ())]
     return Text("\n").join(lines)
 
 
-def _display() -> tuple[AbstractContextManager[object], Show]:
+def _choose_display() -> tuple[AbstractContextManager[object], Show]:
     """Return a context in which to show progress, and the function that shows it."""
     if sys.stdout.isatty() and sys.stderr.isatty() and not wants_json():
         from rich.console import Console
@@ -252,31 +254,31 @@ def _display() -> tuple[AbstractContextManager[object], Show]:
         if console.is_interactive:
             live = Live(console=console, auto_refresh=False)
             return live, lambda rows, error: live.update(
-                _frame(rows, error, console.height), refresh=True
+                _render_frame(rows, error, console.height), refresh=True
             )
-    return nullcontext(), _lines(wants_json())
+    return nullcontext(), _line_display(wants_json())
 
 
 @contextmanager
-def showing(progress: ServiceProgress, *, quiet: bool = False) -> Iterator[None]:
+def show_progress(progress: ServiceProgress, *, quiet: bool = False) -> Iterator[None]:
     """Show the progress during the block, and the final state after it."""
     waiting_for("")
     if quiet:
         yield
         return
-    (display, show), is_over = _display(), threading.Event()
+    (display, show), is_done = _choose_display(), threading.Event()
 
     def poll() -> None:
         rows: list[Row] = []
-        while not is_over.is_set():
+        while not is_done.is_set():
             began, error = time.monotonic(), ""
             try:
                 rows = progress.poll()
             except SwarmError as problem:
                 error = f"the progress is unknown: {problem}"
-            if not is_over.is_set():
+            if not is_done.is_set():
                 show(rows, error)
-            is_over.wait(max(POLL_S, IDLE_FACTOR * (time.monotonic() - began)))
+            is_done.wait(max(POLL_S, IDLE_FACTOR * (time.monotonic() - began)))
 
     thread = threading.Thread(target=poll, daemon=True)
     try:
@@ -285,7 +287,7 @@ def showing(progress: ServiceProgress, *, quiet: bool = False) -> Iterator[None]
             try:
                 yield
             finally:
-                is_over.set()
+                is_done.set()
                 thread.join(JOIN_S)
             with suppress(SwarmError):
                 show(progress.poll(is_final=True), "")
@@ -346,7 +348,7 @@ def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
     if update is not None and update.state.is_paused:
         hint += f"; `pyswarm service rollback {name}` undoes the update, and `resume` continues it"
     raise FailedPrecondition(
-        prefix + "; ".join(map(_problem, problems)),
+        prefix + "; ".join(map(_describe_outcome, problems)),
         hint=hint,
         details={
             "services": {one.service.spec.name: type(one).__name__.lower() for one in problems},
@@ -355,7 +357,7 @@ def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
     )
 
 
-def _problem(outcome: Failed | Blocked) -> str:
+def _describe_outcome(outcome: Failed | Blocked) -> str:
     name = outcome.service.spec.name
     if isinstance(outcome, Blocked):
         needs = (specific_reason(one) for one in outcome.explanations if one.rejections)

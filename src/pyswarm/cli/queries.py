@@ -1,6 +1,6 @@
 """Commands that examine a swarm: explain, whatif, rebalance, check and export.
 
-All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker swarm alike.
+All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker swarm groups.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pyswarm.node.whatif import WhatIf
     from pyswarm.scheduler import Explanation
 
-EXIT_NO = 1  # the exit code of `check` and `rebalance`, if something is wrong
+EXIT_FAILED = 1  # the exit code of `check` and `rebalance`, if something is wrong
 NAMES_SHOWN = 5  # of the tasks that share an explanation
 
 
@@ -46,23 +46,23 @@ def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
             explanations, tasks = (cluster.explain(subject),), {subject.id: subject}
         if as_json:
             names = {id: task.name for id, task in tasks.items()}
-            print_json([explanation_form(x, names.get(x.task_id, "")) for x in explanations])
+            print_json([explanation_to_dict(x, names.get(x.task_id, "")) for x in explanations])
             return
         nodes = {node.id: node.name for node in cluster.nodes.list()}
-        for line in _cause(cluster, subject, list(tasks.values()), nodes):
+        for line in _problem_lines(cluster, subject, list(tasks.values()), nodes):
             print_line(line)
-    alike: dict[tuple[str, ...], list[str]] = {}
+    groups: dict[tuple[str, ...], list[str]] = {}
     for one in explanations:
         name = label(tasks[one.task_id], nodes) if one.task_id in tasks else one.task_id
-        alike.setdefault(tuple(_placement(one, rank)), []).append(name)
-    for (head, *details), group in alike.items():
+        groups.setdefault(tuple(_placement_lines(one, rank)), []).append(name)
+    for (head, *details), group in groups.items():
         more = f" and {len(group) - NAMES_SHOWN} more" if len(group) > NAMES_SHOWN else ""
         print_line(f"{', '.join(group[:NAMES_SHOWN])}{more}: {head}")
         for line in details:
             print_line(f"  {line}")
 
 
-def _cause(
+def _problem_lines(
     cluster: Cluster, subject: Service | Task, tasks: Sequence[Task], nodes: Mapping[str, str]
 ) -> list[str]:
     """Return the lines that say what is wrong with a service or task, or that nothing is."""
@@ -88,7 +88,7 @@ def _cause(
     return [*lines, ""] if lines else []
 
 
-def _placement(found: Explanation, rank: bool) -> Iterator[str]:
+def _placement_lines(found: Explanation, rank: bool) -> Iterator[str]:
     """Yield where a task is or why it is nowhere, followed by the details."""
     from pyswarm.scheduler.explain import together
 
@@ -101,7 +101,7 @@ def _placement(found: Explanation, rank: bool) -> Iterator[str]:
             yield from (f"{kind}: {line}" for line in together(nodes))
 
 
-def explanation_form(one: Any, name: str) -> dict[str, Any]:
+def explanation_to_dict(one: Any, name: str) -> dict[str, Any]:
     """Return an explanation as plain data."""
     import attrs
 
@@ -163,8 +163,8 @@ def whatif(
     if not (drain or lose or scale or remove):
         raise click.UsageError("nothing would change: give --drain, --lose, --scale or --remove")
     changes: dict[str, Any] = {
-        "drain": [_meant(word) for word in drain],
-        "lose": [_meant(word) for word in lose],
+        "drain": [_node_selector(word) for word in drain],
+        "lose": [_node_selector(word) for word in lose],
         "scale": counts(scale, "--scale"),
         "remove": list(remove),
     }
@@ -172,7 +172,7 @@ def whatif(
         plan: WhatIf = cluster.plan(**changes)
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
     if as_json:
-        print_json(plan_form(plan, nodes))
+        print_json(plan_to_dict(plan, nodes))
         return
     print_report(plan)
     for task in sorted(plan.stopped, key=lambda task: (task.service_name, task.slot)):
@@ -180,7 +180,7 @@ def whatif(
         print_line(f"  {name} stops on {node}")
 
 
-def _meant(word: str) -> str:
+def _node_selector(word: str) -> str:
     """Return a node's name as it is, and ``LABEL=VALUE`` as a constraint."""
     label, sign, value = word.partition("=")
     if not sign or value.startswith("=") or label.endswith("!"):
@@ -188,7 +188,7 @@ def _meant(word: str) -> str:
     return f"{label if '.' in label else f'node.labels.{label}'}=={value}"
 
 
-def plan_form(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
+def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
     """Return a plan as plain data."""
     return {
         "stop": [
@@ -225,7 +225,7 @@ def check(control: str, as_json: bool) -> None:
             print_line(str(one))
         print_line(f"{len(broken) or 'no'} violation{'' if len(broken) == 1 else 's'}")
     if broken:
-        raise click.exceptions.Exit(EXIT_NO)
+        raise click.exceptions.Exit(EXIT_FAILED)
 
 
 @click.command()
@@ -276,13 +276,13 @@ def rebalance(
     Use it after a node came back or was added. Each new task is healthy before the old one stops.
     Stops and exits 1 if a task could not be moved.
     """
-    from pyswarm.cli.progress import MoveProgress, showing
+    from pyswarm.cli.progress import MoveProgress, show_progress
 
     with connected(control, write=True) as cluster:
         found = cluster.rebalance(services or None, max_moves=max_moves, dry_run=True)
         if found.moves and not dry_run:
             tasks = cluster.tasks.list(id=[move.task_id for move in found.moves])
-            with showing(MoveProgress(cluster, [one.value for one in tasks]), quiet=quiet):
+            with show_progress(MoveProgress(cluster, [one.value for one in tasks]), quiet=quiet):
                 found = cluster.rebalance(services or None, max_moves=max_moves, timeout=timeout)
     if as_json:
         made = dict.fromkeys(found.made)
@@ -301,7 +301,7 @@ def rebalance(
     else:
         print_report(found)
     if found.failure:
-        raise click.exceptions.Exit(EXIT_NO)
+        raise click.exceptions.Exit(EXIT_FAILED)
 
 
 COMMANDS = (explain, whatif, rebalance, check, export)

@@ -20,7 +20,7 @@ from pyswarm.model.strings import printable
 from pyswarm.orchestrator.event_messages import describe_change
 
 REFRESH_S = 0.25  # how often the live table is drawn
-BAR_CELLS = 20  # how wide a bar of characters is
+BAR_CELLS = 20  # the width of a progress bar, in characters
 
 
 class Screen:
@@ -63,7 +63,7 @@ class Screen:
     async def redraw(self, cluster: Any) -> None:
         """Redraw the table until cancelled; return at once if there is none."""
         while self._live is not None:
-            with suppress(SwarmError):  # no leader at present: the table stays as it was
+            with suppress(SwarmError):  # without a leader, the table stays as it was
                 table = await _table(cluster)
                 shown = table if self._step is None else _with_bar(table, self._step)
                 self._live.update(shown, refresh=True)
@@ -85,7 +85,7 @@ class Screen:
         async for event in _events(cluster):
             if event.kind == "node" and event.new is not None:
                 names[event.id] = event.new.hostname
-            line = _sentence(event, names)
+            line = _describe_event(event, names)
             if line:
                 self.event(line)
 
@@ -103,7 +103,7 @@ async def _events(cluster: Any) -> AsyncIterator[Any]:
             version = None
 
 
-def _sentence(event: Any, names: dict[str, str]) -> str:
+def _describe_event(event: Any, names: dict[str, str]) -> str:
     """Return an event as a line for display, or ""."""
     line = describe_change(event.old, event.new, event.because, names)
     new = event.new

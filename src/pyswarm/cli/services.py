@@ -13,6 +13,7 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.formatting import INSPECT_FORMAT
+from pyswarm.cli.names import for_each_name, remove_named
 from pyswarm.cli.options import TIMEOUT, WAITING, AliasGroup, check_detach, counts
 from pyswarm.cli.output import (
     JSON,
@@ -24,7 +25,6 @@ from pyswarm.cli.output import (
     print_result,
     print_warning,
 )
-from pyswarm.cli.removal import remove_named
 from pyswarm.cli.status import logs, ls, ps
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, ServiceHandle
 
 SERVICE = click.argument("name", metavar="SERVICE", shell_complete=SERVICES)
-SEVERAL = click.argument(
+NAMES = click.argument(
     "names", metavar="SERVICE...", nargs=-1, required=True, shell_complete=SERVICES
 )
 REGISTRY_AUTH = click.option(
@@ -75,7 +75,7 @@ def service() -> None:
     """
 
 
-def _finish(
+def _wait_and_report(
     cluster: Cluster,
     changed: Sequence[ServiceHandle],
     action: str,
@@ -94,7 +94,7 @@ def _finish(
     if not detach:
         deadline = progress.Deadline(timeout)
         rows = progress.ServiceProgress(cluster, changed, is_monitored=True)
-        with progress.showing(rows, quiet=quiet):
+        with progress.show_progress(rows, quiet=quiet):
             outcomes = [deadline.wait_converged(one) for one in changed]
         progress.check_outcomes(outcomes)
         pauses = {one.service.id: progress.requested_pause(one) for one in outcomes}
@@ -103,8 +103,8 @@ def _finish(
     print_result(result, *(pauses.get(one.id) or f"{one.name}: {action}" for one in changed))
 
 
-def _waiting(values: dict[str, Any]) -> dict[str, Any]:
-    """Remove the options that all changes have from ``values``; return those of :func:`_finish`."""
+def _pop_waiting_options(values: dict[str, Any]) -> dict[str, Any]:
+    """Remove the shared options from ``values``, and return those that control the waiting."""
     del values["as_json"]
     waiting = {name: values.pop(name) for name in ("detach", "quiet", "timeout")}
     check_detach(waiting["detach"], waiting["timeout"])
@@ -144,11 +144,11 @@ def create(name: str, with_registry_auth: bool, control: str, **values: Any) -> 
     """
     from pyswarm.cli.service_flags import options_of
 
-    waiting, options = _waiting(values), options_of(values)
+    waiting, options = _pop_waiting_options(values), options_of(values)
     if with_registry_auth:
         options |= _registry_auth(options["image"])
     with connected(control, write=True) as cluster:
-        _finish(cluster, [cluster.services.create(name, **options)], "created", **waiting)
+        _wait_and_report(cluster, [cluster.services.create(name, **options)], "created", **waiting)
 
 
 @service.command()
@@ -158,14 +158,17 @@ def create(name: str, with_registry_auth: bool, control: str, **values: Any) -> 
 @JSON
 def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
     """Set the number of tasks of services: web=5."""
-    waiting, replicas = _waiting(values), counts(wanted, "scale")
+    waiting, replicas = _pop_waiting_options(values), counts(wanted, "scale")
     if min(replicas.values()) < 0:  # checked first, so that no service is scaled
         raise click.UsageError("the number of tasks must be 0 or more")
     with connected(control, write=True) as cluster:
-        services = [cluster.services.get(name) for name in replicas]
-        for one, number in zip(services, replicas.values(), strict=True):
-            one.scale(number)
-        _finish(cluster, services, "scaled", **waiting)
+
+        def scale_one(name: str) -> ServiceHandle:
+            found = cluster.services.get(name)
+            found.scale(replicas[name])
+            return found
+
+        _wait_and_report(cluster, for_each_name(replicas, scale_one), "scaled", **waiting)
 
 
 @service.command(cls=KeywordCommand, is_update=True, without=("mode",))
@@ -193,7 +196,7 @@ def update(
     from pyswarm.cli.service_flags import changes_of
     from pyswarm.model.change import changed
 
-    waiting = _waiting(values)
+    waiting = _pop_waiting_options(values)
     if not changes_of(values) and not with_registry_auth and not to_previous:
         raise click.UsageError("nothing would change: give an option such as --image, or --force")
     with connected(control, write=True) as cluster:
@@ -211,7 +214,7 @@ def update(
             found.rollback()
         else:  # as in Docker, this is an ordinary update to the changed previous spec
             found.update(changed(spec, changes, network_id=lambda x: cluster.networks.get(x).id))
-        _finish(cluster, [found], "rolled back" if to_previous else "updated", **waiting)
+        _wait_and_report(cluster, [found], "rolled back" if to_previous else "updated", **waiting)
 
 
 @service.command()
@@ -221,11 +224,11 @@ def update(
 @JSON
 def rollback(name: str, control: str, **values: Any) -> None:
     """Return a service to its previous spec."""
-    waiting = _waiting(values)
+    waiting = _pop_waiting_options(values)
     with connected(control, write=True) as cluster:
         found = cluster.services.get(name)
         found.rollback()
-        _finish(cluster, [found], "rolled back", **waiting)
+        _wait_and_report(cluster, [found], "rolled back", **waiting)
 
 
 @service.command()
@@ -235,15 +238,15 @@ def rollback(name: str, control: str, **values: Any) -> None:
 @JSON
 def resume(name: str, control: str, **values: Any) -> None:
     """Continue a paused update."""
-    waiting = _waiting(values)
+    waiting = _pop_waiting_options(values)
     with connected(control, write=True) as cluster:
         found = cluster.services.get(name)
         found.resume()
-        _finish(cluster, [found], "updated", **waiting)
+        _wait_and_report(cluster, [found], "updated", **waiting)
 
 
 @service.command()
-@SEVERAL
+@NAMES
 @PRETTY
 @INSPECT_FORMAT
 @STALE
@@ -254,12 +257,12 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
     from pyswarm.docker.api.convert.services import show_service
 
     with connected(control) as cluster:
-        found = [cluster.services.get(name, stale=stale).value for name in names]
+        found = for_each_name(names, lambda name: cluster.services.get(name, stale=stale).value)
     print_inspected(found, show_service, pretty=pretty)
 
 
 @service.command()
-@SEVERAL
+@NAMES
 @CONTROL
 @JSON
 def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from pyswarm.sim import History
     from pyswarm.sim.campaign import Plan
 
-SECONDS_DEFAULT = 60.0  # virtual seconds of one simulated history: elections, updates, failures fit
+SECONDS_DEFAULT = 60.0  # the virtual length of a history, enough for elections and updates
 MANAGERS_DEFAULT = 3  # the smallest number that survives the loss of one
 WORKERS_DEFAULT = 5
-CHUNK = 8  # histories that a process gets at once: a few seconds' work
+HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of work
 
 
 @click.command()
@@ -123,26 +123,26 @@ def simulate(
             first=first,
             **attrs.asdict(plan, recurse=False),
             on_history=lambda history: bar.update(1),
-            play=lambda plan, chosen: play(plan, chosen, processes, log),
+            play=lambda plan, chosen: run_histories(plan, chosen, processes, log),
         )
     summary["wall_s"] = round(time.monotonic() - started, 3)
     for violation in summary["violations"]:
-        violation["replay"] = replay(plan, violation["seed"], files)
+        violation["replay"] = replay_command(plan, violation["seed"], files)
     click.echo(json.dumps(summary)) if as_json else print_summary(summary)
     if summary["violations"]:
         if shrink:
-            print_small(plan, summary["violations"][0]["seed"], files)
+            print_shrunk(plan, summary["violations"][0]["seed"], files)
         raise click.exceptions.Exit(1)
 
 
-def play(plan: Plan, seeds: range, processes: int, log: Path | None) -> Iterator[History]:
+def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) -> Iterator[History]:
     """Yield the histories of these seeds: first those in ``log``, which are not run again."""
     known = read_log(log, plan) if log is not None else {}
     yield from (known[seed] for seed in seeds if seed in known)
     missing = [seed for seed in seeds if seed not in known]
     with ProcessPoolExecutor(processes) as pool:
         found = (
-            pool.map(plan.play, missing, chunksize=CHUNK)
+            pool.map(plan.play, missing, chunksize=HISTORIES_PER_CHUNK)
             if processes > 1
             else map(plan.play, missing)
         )
@@ -175,7 +175,7 @@ def read_log(log: Path, plan: Plan) -> dict[int, History]:
     return found
 
 
-def replay(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
+def replay_command(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
     """Return the command that runs one history again."""
     words: tuple[Any, ...] = (
         *("pyswarm", "simulate", "--first", seed, "--seeds", 1),
@@ -187,14 +187,14 @@ def replay(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
     return shlex.join(map(str, words))
 
 
-def print_small(plan: Plan, seed: int, files: tuple[str, ...]) -> None:
+def print_shrunk(plan: Plan, seed: int, files: tuple[str, ...]) -> None:
     """Print the smallest history found with the same violation."""
     from pyswarm.sim.shrinking import Shrinking
 
     shrinking = Shrinking(plan, seed)
     small = shrinking.run()
     click.echo(f"after {shrinking.tries} histories: {shrinking.history.violations[0]}")
-    click.echo(f"  replay: {replay(small, seed, files)} --trace")
+    click.echo(f"  replay: {replay_command(small, seed, files)} --trace")
 
 
 def print_summary(summary: Mapping[str, Any]) -> None:

@@ -118,8 +118,8 @@ def read_stack(
     dialect: Dialect = "stack",
     profiles: tuple[str, ...] = (),
 ) -> Stack:
-    """Return the stack of the files that a command names. Print warnings; end the command on
-    mistakes, and on what a swarm would refuse."""
+    """Return the stack of the files that a command names. Print warnings, and exit if the files
+    have errors or a swarm would reject the stack."""
     from pyswarm.node.stack_rules import RULES
 
     return _load(name, {**_sources(files, env_files, dialect, profiles), "rules": RULES})
@@ -196,7 +196,7 @@ def _warn(warnings: Iterable[str]) -> None:
 
 
 def _read(path: str) -> bytes:
-    """Read a file, but of an endless one only a byte more than a stack may have."""
+    """Read a file up to one byte beyond the size limit, so that an endless file is rejected."""
     if path == "<stdin>":
         return sys.stdin.buffer.read(SIZE_MAX + 1)
     with open(path, "rb") as file:

@@ -15,6 +15,7 @@ import click
 from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import STACKS
 from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.names import remove_each
 from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, TIMEOUT, WAITING, check_detach, with_options
 from pyswarm.cli.output import (
     JSON,
@@ -48,7 +49,7 @@ EXIT_CHANGES = 3
 
 
 NAME = click.argument("name", shell_complete=STACKS)
-SOURCE = with_options(
+STACK_OPTIONS = with_options(
     FILES,
     ENV_FILES,
     DIALECT,
@@ -72,7 +73,7 @@ SOURCE = with_options(
 
 
 @stack.command()
-@SOURCE
+@STACK_OPTIONS
 @CONTROL
 @JSON
 def diff(
@@ -111,7 +112,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
 
 
 @stack.command()
-@SOURCE
+@STACK_OPTIONS
 @CONTROL
 @JSON
 @WAITING
@@ -149,9 +150,11 @@ def deploy(
         if detach:
             print_result({"stack": name}, f"{name}: deployed")
             return
-        problem, outcome = _waited(cluster, deployed, timeout, quiet, monitored=rollback_on_failure)
-        went_back = bool(problem) and rollback_on_failure and _went_back(deployed)
-    _report(name, problem, outcome, started, went_back)
+        problem, outcome = _wait_for_stack(
+            cluster, deployed, timeout, quiet, monitored=rollback_on_failure
+        )
+        is_rolled_back = bool(problem) and rollback_on_failure and _try_rollback(deployed)
+    _report_outcome(name, problem, outcome, started, is_rolled_back)
 
 
 @stack.command()
@@ -175,20 +178,20 @@ def rollback(
         if detach:
             print_result({"stack": name, "rolled_back": True}, f"{name}: rolled back")
             return
-        problem, outcome = _waited(cluster, deployed, timeout, quiet, monitored=False)
-    _report(name, problem, outcome, started, went_back=True)
+        problem, outcome = _wait_for_stack(cluster, deployed, timeout, quiet, monitored=False)
+    _report_outcome(name, problem, outcome, started, is_rolled_back=True)
 
 
-def _waited(
+def _wait_for_stack(
     cluster: Cluster, deployed: StackHandle, timeout: float | None, quiet: bool, *, monitored: bool
 ) -> tuple[str, StackOutcome | None]:
     """Wait for the stack. Return the problem, or "", and the outcome if there is one in time."""
     from pyswarm import Converged
-    from pyswarm.cli.progress import ServiceProgress, requested_pause, showing
+    from pyswarm.cli.progress import ServiceProgress, requested_pause, show_progress
 
     try:
         progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
-        with showing(progress, quiet=quiet):
+        with show_progress(progress, quiet=quiet):
             outcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
@@ -196,8 +199,8 @@ def _waited(
     return "" if is_done else str(outcome), outcome
 
 
-def _report(
-    name: str, problem: str, outcome: StackOutcome | None, started: float, went_back: bool
+def _report_outcome(
+    name: str, problem: str, outcome: StackOutcome | None, started: float, is_rolled_back: bool
 ) -> None:
     """Print how a deployment or rollback has ended, and exit if it has failed."""
     from pyswarm.cli.progress import requested_pause
@@ -207,14 +210,14 @@ def _report(
     is_converged = not problem and not pauses
     form = {"stack": name, "converged": is_converged, "problem": problem, "seconds": took}
     print_result(
-        {**form, "rolled_back": went_back, "services": _states(outcome)},
+        {**form, "rolled_back": is_rolled_back, "services": _service_outcomes(outcome)},
         *(problem or "\n".join(pauses) or f"{outcome} in {took:.1f} s").split("\n"),
     )
     if problem:
         raise click.exceptions.Exit(EXIT_FAILED)
 
 
-def _went_back(deployed: Any) -> bool:
+def _try_rollback(deployed: Any) -> bool:
     try:
         deployed.rollback()
     except SwarmError as error:
@@ -225,7 +228,7 @@ def _went_back(deployed: Any) -> bool:
     return True
 
 
-def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
+def _service_outcomes(outcome: StackOutcome | None) -> Mapping[str, str]:
     found = outcome.outcomes if outcome is not None else ()
     return {one.service.spec.name: type(one).__name__.lower() for one in found}
 
@@ -315,11 +318,10 @@ def rm(names: tuple[str, ...], control: str, as_json: bool, timeout: float | Non
 
     Volumes stay, with their data.
     """
+
+    def remove(name: str) -> None:
+        waiting_for(f"the tasks of {name} to stop")
+        cluster.stacks.get(name).remove(timeout=timeout)
+
     with connected(control, write=True) as cluster:
-        for name in names:
-            waiting_for(f"the tasks of {name} to stop")
-            cluster.stacks.get(name).remove(timeout=timeout)
-            if not as_json:
-                print_line(f"{name}: removed")
-    if as_json:
-        print_json({"removed": names})
+        remove_each(names, remove)

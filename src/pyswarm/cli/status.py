@@ -12,6 +12,7 @@ import click
 from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, with_options
 from pyswarm.cli.output import (
     JSON,
@@ -32,9 +33,9 @@ if TYPE_CHECKING:
     from pyswarm import Status
     from pyswarm.blocking import Cluster, ServiceHandle, TaskHandle
 
-EXIT_BROKEN = 1
+EXIT_UNHEALTHY = 1
 PORTS_SHOWN = 3
-EXPLAINED_MAX = 50  # services with a specific reason in one list; each examines every node
+EXPLAINED_MAX = 50  # the most services that one list explains, since each examines every node
 
 
 def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHandle:
@@ -110,11 +111,11 @@ def status(check: bool, control: str, as_json: bool) -> None:
         except Unavailable:  # the leader was lost after the status was read
             problems = _swarm_status(cluster, cluster.status())
     if check and problems:
-        raise click.exceptions.Exit(EXIT_BROKEN)
+        raise click.exceptions.Exit(EXIT_UNHEALTHY)
 
 
 def _worker_status(found: Status) -> list[str]:
-    """Print the little that a node without the swarm's state knows, and return its problems."""
+    """Print the status of a node that has no copy of the swarm's state; return its problems."""
     problems = [] if found.has_session else [f"no session with a manager: {found.reason}"]
     problems += [found.problem] if found.problem else []
     print_result(
@@ -158,9 +159,9 @@ def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
             "problems": problems,
         },
         f"managers  {voters}, {'no leader' if leader is None else f'{leader} leads'}",
-        f"nodes     {_counts(found.nodes)}{stale}",
+        f"nodes     {_format_counts(found.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
-        f"tasks     {_counts(found.tasks)}{stale}",
+        f"tasks     {_format_counts(found.tasks)}{stale}",
         *(f"  {one}" for one in problems),
     )
     return problems
@@ -172,13 +173,13 @@ def _node_problems(found: Status, nodes: Sequence[Node]) -> Iterator[str]:
     if not any(one.is_leader for one in found.managers):
         since = f": the state shown is from {format_time(x)}" if (x := found.stale_since) else ""
         yield f"the swarm has no leader, so nothing can change{since}"
-        if found.problem:  # nobody has recorded it
+        if found.problem:  # without a leader, it is not recorded in the node's object
             yield f"node {found.hostname}: {found.problem}"
     lost = {one.node_id for one in found.managers if one.reachability == "unreachable"}
     yield from filter(None, (node_problem(one, is_unreachable=one.id in lost) for one in nodes))
 
 
-def _counts(found: Mapping[str, int]) -> str:
+def _format_counts(found: Mapping[str, int]) -> str:
     return ", ".join(f"{number} {state}" for state, number in found.items()) or "none"
 
 
@@ -220,11 +221,11 @@ def print_services(
     def note(row: dict[str, Any]) -> str:
         return str(row["reason"] or row["problem"] or describe_error(row["note"]))
 
-    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+    def extra_template_fields(row: dict[str, Any]) -> dict[str, object]:
         return {"replicas": f"{row['running']}/{row['wanted']}"}
 
     columns = ("name", "mode", tasks, "image", ports, note)
-    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
+    print_rows(rows, *columns, quiet=quiet, extra_template_fields=extra_template_fields)
 
 
 TASK_OPTIONS: Callable[[Any], Any] = with_options(
@@ -245,11 +246,12 @@ TASK_OPTIONS: Callable[[Any], Any] = with_options(
 @TASK_OPTIONS
 def ps(services: tuple[str, ...], **options: Any) -> None:
     """List the tasks of the named services, or of all."""
-    list_tasks({"service": [name for name in services if name]}, **options)
+    list_tasks("service", [name for name in services if name], **options)
 
 
 def list_tasks(
-    selection: dict[str, list[str]],
+    kind: str,
+    names: Sequence[str],
     *,
     ended: bool,
     filters: dict[str, Any],
@@ -258,17 +260,23 @@ def list_tasks(
     control: str,
     as_json: bool,
 ) -> None:
-    """Print the tasks that match both the command's ``selection`` and the user's ``filters``."""
+    """Print the tasks that match ``filters`` and belong to one of the named services or nodes,
+    depending on ``kind``. Without names, the tasks of all of them are printed."""
     from pyswarm.model import TaskState
     from pyswarm.orchestrator.diagnosis import last_failures, place_of
 
-    if twice := filters.keys() & selection.keys():
-        raise click.UsageError(f"--filter cannot select by {twice.pop()}, which the arguments do")
-    wanted = filters | {key: values for key, values in selection.items() if values}
+    if kind in filters:
+        raise click.UsageError(f"--filter cannot select by {kind}, which the arguments do")
     with connected(control) as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
-        tasks = [one.value for one in cluster.tasks.list(stale=stale, **wanted)]
-    ended = ended or "desired_state" in wanted
+        if names:
+            lists = for_each_name(
+                names, lambda name: cluster.tasks.list(stale=stale, **filters, **{kind: name})
+            )
+        else:
+            lists = [cluster.tasks.list(stale=stale, **filters)]
+    tasks = list({one.id: one.value for listed in lists for one in listed}.values())
+    ended = ended or "desired_state" in filters
     live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
     live.sort(key=lambda task: (task.service_name, task.slot))
     failures = last_failures(tasks)

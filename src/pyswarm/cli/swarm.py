@@ -19,6 +19,9 @@ from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster
 
+HEARTBEAT_MIN_S = 0.01  # with less, healthy nodes miss their heartbeats and lose their tasks
+HEARTBEAT_MAX_S = 86400.0  # with more, a dead node practically never loses its tasks
+
 NODE_OPTIONS = with_options(
     click.option(
         "--advertise-addr",
@@ -53,7 +56,7 @@ def swarm() -> None:
     """
 
 
-def _given(options: dict[str, Any]) -> dict[str, Any]:
+def _without_unset(options: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value not in (None, ())}
 
 
@@ -129,7 +132,7 @@ def init(control: str, **options: Any) -> None:
     """Create a swarm, with this daemon as its first manager."""
     del options["as_json"]
     with connected_daemon(control) as daemon, _address_hints():
-        node_id = daemon.init(**_given(options))
+        node_id = daemon.init(**_without_unset(options))
         cluster = daemon.cluster
         token, key = cluster.join_token("worker"), cluster.unlock_key()
         print_result(
@@ -161,7 +164,7 @@ def join(
     """
     with connected_daemon(control) as daemon, _address_hints():
         waiting_for(f"a manager at {', '.join(managers)} to admit this node")
-        daemon.join(managers, token, **_given(options))
+        daemon.join(managers, token, **_without_unset(options))
         state = daemon.state()
     role = "manager" if state.control_available else "worker"
     print_result({"node_id": state.node_id, "role": role}, f"This node joined a swarm as a {role}.")
@@ -235,6 +238,16 @@ def _duration(ctx: click.Context, param: click.Parameter, value: str | None) -> 
     return None if value is None else parse_duration(value)
 
 
+def _heartbeat(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
+    period = _duration(ctx, param, value)
+    if period and not HEARTBEAT_MIN_S <= period <= HEARTBEAT_MAX_S:
+        raise click.BadParameter(
+            f"{value} is not between 10ms and 24h. A node is down after three periods without a "
+            "heartbeat; 0s selects the default of 5s."
+        )
+    return period
+
+
 CERT_EXPIRY = click.option(
     "--cert-expiry",
     "node_cert_expiry",
@@ -258,8 +271,8 @@ CERT_EXPIRY = click.option(
     "--dispatcher-heartbeat",
     "heartbeat_period",
     metavar="DURATION",
-    callback=_duration,
-    help="The time between a node's heartbeats, such as 5s.",
+    callback=_heartbeat,
+    help="The time between a node's heartbeats, from 10ms to 24h. 0s selects the default of 5s.",
 )
 @click.option(
     "--max-snapshots",
@@ -276,13 +289,13 @@ CERT_EXPIRY = click.option(
     "task_history_retention_limit",
     type=int,
     metavar="N",
-    help="The number of tasks to keep for each slot.",
+    help="The number of tasks to keep for each slot. A negative number keeps all.",
 )
 @CONTROL
 @JSON
 def update(control: str, as_json: bool, **options: Any) -> None:
     """Change the swarm's settings."""
-    settings = _given(options)
+    settings = _without_unset(options)
     if not settings:
         raise click.UsageError("nothing would change: give an option such as --autolock=true")
     with connected(control, write=True) as cluster:

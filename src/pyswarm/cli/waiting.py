@@ -1,4 +1,4 @@
-"""Says on standard error what a command is waiting for, once it has waited a few seconds.
+"""Reports on standard error what a command is waiting for, once it has waited a few seconds.
 
 Every connection to a swarm has a :class:`WaitNotices`. By default the command waits for an answer.
 A command that waits for something else names it with :func:`waiting_for`.
@@ -38,7 +38,7 @@ class WaitNotices:
         """What the command waits for. It is empty while the command prints its own progress."""
         self.cluster: Cluster | None = None
         self._as_json = wants_json()
-        self._is_over = threading.Event()
+        self._is_done = threading.Event()
         self._printed: set[str] = set()
 
     @contextmanager
@@ -50,10 +50,10 @@ class WaitNotices:
         try:
             yield self
         finally:
-            self._is_over.set()
+            self._is_done.set()
 
     def _watch(self) -> None:
-        while not self._is_over.wait(NOTICE_S):
+        while not self._is_done.wait(NOTICE_S):
             # This comes first, because a daemon that hangs does not answer the question below.
             self._print(self.subject)
             with suppress(SwarmError):
@@ -61,7 +61,7 @@ class WaitNotices:
                     self._print("a leader: the swarm needs a majority of its managers")
 
     def _print(self, subject: str) -> None:
-        if not subject or subject in self._printed or self._is_over.is_set():
+        if not subject or subject in self._printed or self._is_done.is_set():
             return
         self._printed.add(subject)
         if self._as_json:
@@ -71,7 +71,8 @@ class WaitNotices:
 
 
 def waiting_for(subject: str) -> None:
-    """Name what the running command waits for from now on, or with "" that it says so itself."""
+    """Set what the running command waits for from now on. An empty string turns the notices off,
+    for a command that prints its own progress."""
     ctx = click.get_current_context(silent=True)
     if ctx is not None and NOTICES in ctx.meta:
         ctx.meta[NOTICES].subject = subject

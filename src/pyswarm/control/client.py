@@ -103,6 +103,8 @@ class Connection:
             data = msgpack.packb([op, number, *content])
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
+        except OverflowError:
+            raise InvalidArgument("a number is too large: integers must fit into 64 bits") from None
         CALL_BYTES.check(len(data))
         pending = self._pending[number] = _PendingCall(op, data, is_write)
         if op == Op.OPEN:

@@ -133,9 +133,9 @@ class SwarmSettings(TypedDict, total=False):
     labels: Mapping[str, str]
     """Replaces the labels of the swarm."""
     task_history_retention_limit: int
-    """How many tasks of each replica are kept."""
+    """How many tasks of each replica are kept. A negative number keeps all."""
     heartbeat_period: float
-    """The seconds between two heartbeats of a node."""
+    """The seconds between two heartbeats of a node. 0 selects the default of 5."""
     default_log_driver: LogDriver | None
     """The log driver of services that name none."""
     node_cert_expiry: float

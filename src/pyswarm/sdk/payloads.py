@@ -68,9 +68,9 @@ class ConfigHandle(Handle[Config], target="config"):
     owner: str
 
     @reads
-    async def data(self) -> bytes:
-        """Return the payload: configs are not secret."""
-        config = await self.refresh()
+    async def data(self, *, stale: bool = False) -> bytes:
+        """Return the payload: configs are not secret. With ``stale``, no leader is needed."""
+        config = await self.refresh(stale=stale)
         if config.payload is None:
             raise FailedPrecondition(
                 "this config is supplied by a driver, so only tasks can read it"

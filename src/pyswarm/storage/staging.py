@@ -37,9 +37,10 @@ def staged_directory(target: Path, what: str) -> Iterator[Path]:
     ``AlreadyExists``, ``DiskFull`` and ``WriteFailed``.
     """
     check_free(target)
-    files = SystemFiles()
+    files, what = SystemFiles(), f"{what} {target}"
     with disk_errors(what):
-        files.make_directory(target.parent)
+        if not os.path.lexists(target.parent):  # a file there is "not a directory" in the next step
+            files.make_directory(target.parent)
         remove_stale(target)
         path, lock = _begun(target)
     try:

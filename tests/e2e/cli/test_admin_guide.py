@@ -263,6 +263,8 @@ def test_a_swarm_is_locked_and_rotates_its_keys(run):
 
 def test_manager_without_quorum_suggests_stale_reads_and_can_be_backed_up(run):
     run(f"service create --name web {FAST} nginx")
+    run("secret create key -", input="hidden")
+    run("config create site -", input="shown")
     run.join("manager2", "manager")
     eventually(lambda: "Reachable" in run("node ls --format '{{.ManagerStatus}}'"))
     run.stop("manager2", signal.SIGKILL)
@@ -272,9 +274,11 @@ def test_manager_without_quorum_suggests_stale_reads_and_can_be_backed_up(run):
     for line in ("ls", "ps", backup):
         assert "add --stale" in run.refused(line)
     assert "web" in run("ls --stale") and "web.1" in run("ps --stale")
-    for line in ("node inspect self", "service inspect web", "network inspect ingress"):
+    for name in ("node self", "service web", "network ingress", "secret key", "config site"):
+        line = name.replace(" ", " inspect ")
         assert "add --stale" in run.refused(line)
         assert len(json.loads(run(f"{line} --stale"))) == 1
+    assert run("lock ls --stale --json") == run("objects --stale --json") == "[]"
     assert "files" in run(f"{backup} --stale")
     run("swarm init --force-new-cluster")
     assert run("service ls --format '{{.Name}}'") == "web"

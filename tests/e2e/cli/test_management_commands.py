@@ -158,7 +158,6 @@ async def test_a_service_is_broken_explained_and_rolled_back() -> None:
         await run("service create --name job --mode replicated-job --replicas 2 greets")
         listed = (await run("ls")).stdout
         assert "needs 900 GiB" in listed and "2/2 completed" in listed
-        await run("service rm web nothing", 1)
         await run("service rm web big job")
         await run("secret rm key")
         assert (await data("ls"), await data("secret ls")) == ([], [])
@@ -244,6 +243,45 @@ async def test_a_locked_manager_is_unlocked() -> None:
         await run("swarm unlock", input=f"{key}\r\n")
 
 
+async def test_a_command_with_several_names_continues_after_a_wrong_one() -> None:
+    Path("stack.yml").write_text("services: {web: {image: sleeps}}")
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        await run("stack deploy -d -c stack.yml a")
+        await run("service create -d --name a sleeps")
+        await run("network create a")
+        for kind in ("secret", "config"):
+            await run(f"{kind} create a -", input="data")
+        assert (await run("service scale -d no-x=2 a=2", 1)).stdout == "a: scaled\n"
+        assert (await run("node pause no-x self", 1)).stdout == "pyswarm: paused\n"
+        for line in ("ps no-x a", "node ps no-x self"):
+            assert "a.2" in (await run(line, 1)).stdout
+        assert len(json.loads((await run("node inspect no-x self", 1)).stdout)) == 1
+        for kind in ("service", "network", "secret", "config"):
+            done = await run(f"{kind} inspect no-x a no-y", 1)
+            assert len(json.loads(done.stdout)) == 1
+            assert done.stderr.count("Error: ") == 2
+        for kind in ("service", "network", "secret", "config", "stack"):
+            done = await run(f"{kind} rm --json no-x a", 1)
+            assert json.loads(done.stdout) == {"removed": ["a"]}
+            assert json.loads(done.stderr)["error"]["code"] == "not_found"
+            assert (await run(f"{kind} rm a no-x", 1)).stdout == ""
+
+
+async def test_swarm_update_accepts_the_special_values_that_docker_accepts() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        await run("swarm update --dispatcher-heartbeat 0s --task-history-limit -1")
+        assert "64 bits" in (await run(f"swarm update --task-history-limit {10**20}", 1)).stderr
+
+
+async def test_a_backup_into_an_impossible_directory_names_the_path() -> None:
+    Path("file").touch()
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        assert "file/copy: Not a directory" in (await run("backup pyswarm file/copy", 1)).stderr
+
+
 @pytest.mark.parametrize(
     ("line", "code", "kind"),
     [
@@ -252,6 +290,8 @@ async def test_a_locked_manager_is_unlocked() -> None:
         ("ls --colour", 2, "invalid_argument"),
         ("service scale web", 2, "invalid_argument"),
         ("service scale a=1 b=-1", 2, "invalid_argument"),
+        ("swarm update --dispatcher-heartbeat 1ns", 2, "invalid_argument"),
+        ("swarm update --dispatcher-heartbeat 9999999h", 2, "invalid_argument"),
         ("stack config -c missing.yml", 1, "invalid_argument"),
     ],
 )

@@ -247,7 +247,7 @@ async def test_backup_leaves_neighbouring_files_untouched(tmp_path: Path) -> Non
                 nursery.start_soon(back_up)
         with pytest.raises(AlreadyExists):
             await cluster.backup(tmp_path / "link")
-        with pytest.raises(WriteFailed, match="cannot write the backup: File name too long"):
+        with pytest.raises(WriteFailed, match=r"cannot write the backup /.*: File name too long"):
             await cluster.backup(tmp_path / ("x" * 300))
         with pytest.raises(InvalidArgument, match="NUL byte"):
             await cluster.backup(f"{tmp_path}/back\0up")
