@@ -20,7 +20,7 @@ from pyswarm.agent import TaskContext, task_context
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors import ProcessExecutor
 from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.ioutil.process_table import below
+from pyswarm.ioutil.process_table import descendants
 from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 
@@ -63,7 +63,7 @@ async def starts(*, full: bool) -> list[Row]:
             begun = time.perf_counter()
             await start(executor, task(number, full=full))
             took.append(time.perf_counter() - begun)
-        processes = below(os.getpid())
+        processes = descendants(os.getpid())
         memory = sum(map(memory_of, processes)) / STARTS
     kind = "sandbox, limits and two secrets" if full else "bare"
     work = f"{STARTS} starts one after the other"
@@ -110,7 +110,7 @@ async def idle_tasks(count: int) -> list[Row]:
         begun = time.process_time()
         await trio.sleep(IDLE_S)
         cpu = (time.process_time() - begun) / IDLE_S
-        below_it = sum(map(memory_of, below(os.getpid())))
+        below_it = sum(map(memory_of, descendants(os.getpid())))
     work = f"{count} idle tasks, the node's own process"
     return [
         row("processor of the node", cpu * 100, "%", work),

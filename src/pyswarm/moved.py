@@ -32,6 +32,7 @@ MODULES = {
     "api.facts": "docker.api.host_info",
     "api.hosting": "docker.api.host_operations",
     "api.netview": "docker.api.network_view",
+    "api.patterns": "docker.api.filters",
     "api.swarmspec": "docker.api.swarm_spec",
     "cli.stackverbs": "cli.stack_commands",
     "cluster_blocks": "cluster",
@@ -44,7 +45,10 @@ MODULES = {
     "daemon.wire": "control.codec",
     "daemon.wire_classes": "control.wire_classes",
     "dispatch.networks": "dispatch.network_table",
+    "docker.api.patterns": "docker.api.filters",
     "docker.swarm": "sdk.backends.docker",
+    "executors.process.import_path": "executors.process.preparation",
+    "executors.process.limits": "executors.process.preparation",
     "executors.temporary": "ioutil.temporary",
     "ioutil.operations": "sdk.operations",
     "model.given": "model.specs",
@@ -346,7 +350,7 @@ class _Forwarder(ModuleType):
     def __getattr__(self, name: str) -> object:
         current = self._current()
         if name == "__all__":
-            return [one for one in dir(self) if not one.startswith("_")]
+            return [name for name in dir(self) if not name.startswith("_")]
         is_renamed = f"{self.__name__}.{name}".removeprefix("pyswarm.") in NAMES
         if not is_renamed and name != "__path__" and hasattr(current, name):
             found = getattr(current, name)

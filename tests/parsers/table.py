@@ -187,7 +187,7 @@ PARSERS = {
         [tls_wire.encode(session.Heartbeat("session")), assignments(1)],
         many=assignments,
     ),
-    "DNS question": Parser(messages.parse_question, [DNS], (messages.Refusal,)),
+    "DNS question": Parser(messages.parse_question, [DNS], (messages.DnsError,)),
     "resolv.conf": Parser(
         of_text(ResolvConf.parse),
         [b"nameserver 10.0.0.2\nsearch a.example b\noptions ndots:2\n"],

@@ -88,7 +88,7 @@ def _without(value: Any, path: str, rejected: tuple[str, ...], dropped: list[str
     kept = {}
     for key, content in value.items():
         below = path + key.removeprefix(OWN_PREFIX)
-        if key.startswith(OWN_PREFIX) or any(fnmatchcase(below, one) for one in rejected):
+        if key.startswith(OWN_PREFIX) or any(fnmatchcase(below, prefix) for prefix in rejected):
             dropped.append(below)
         else:
             kept[key] = _without(content, f"{below}.", rejected, dropped)

@@ -56,7 +56,7 @@ class Diagnostics:
     def warnings(self) -> tuple[str, ...]:
         """The warnings, one line each, starting with the serious ones."""
         lines, harmless = [], Counter[str]()
-        for severity, error in sorted(self._warnings.values(), key=lambda one: one[0]):
+        for severity, error in sorted(self._warnings.values(), key=lambda warning: warning[0]):
             if severity is Severity.HARMLESS:
                 harmless[_place(error)[2]] += 1
             else:

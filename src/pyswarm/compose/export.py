@@ -77,8 +77,8 @@ class _Export:
         contents: Mapping[str, bytes],
     ) -> None:
         self._stack = stack
-        self._networks = {one.id: one.spec for one in networks}
-        self._configs = {one.spec.name: one.spec for one in configs}
+        self._networks = {network.id: network.spec for network in networks}
+        self._configs = {config.spec.name: config.spec for config in configs}
         self._contents = contents
         self._raw: dict[str, dict[str, Any]] = {
             kind: {} for kind in ("services", "networks", "volumes", "secrets", "configs")
@@ -89,7 +89,10 @@ class _Export:
 
     def of(self, services: tuple[Service, ...], nodes: tuple[Node, ...]) -> ExportedStack:
         specs = {}
-        self._owners = {self._stack, *(one.spec.labels.get(NAMESPACE, "") for one in services)}
+        self._owners = {
+            self._stack,
+            *(service.spec.labels.get(NAMESPACE, "") for service in services),
+        }
         for service in services:
             key = self._key(service.spec.name)
             if service.spec.task.container is None:
@@ -121,7 +124,7 @@ class _Export:
 
     def _with_network_names(self, spec: ServiceSpec) -> ServiceSpec:
         """Return ``spec`` with the names of networks in place of their ids."""
-        names = {id: one.name for id, one in self._networks.items()}
+        names = {id: network.name for id, network in self._networks.items()}
         return with_networks(spec, lambda id: names.get(id, id))
 
     # -- a service
@@ -150,11 +153,11 @@ class _Export:
             else None,
             "labels": _without(container.labels, NAMESPACE),
             "ports": spec.endpoint.ports if spec.endpoint else (),
-            "networks": dict(self._network(key, one) for one in task.networks),
+            "networks": dict(self._network(key, attachment) for attachment in task.networks),
             "volumes": tuple(map(self._volume, container.mounts)),
-            "secrets": tuple(self._file("secrets", one) for one in container.secrets),
+            "secrets": tuple(self._file("secrets", secret) for secret in container.secrets),
             "configs": tuple(
-                self._file("configs", one) for one in container.configs if not one.runtime
+                self._file("configs", config) for config in container.configs if not config.runtime
             ),
             "extra_hosts": container.hosts,
             "dns": dns.nameservers if dns else (),
@@ -164,7 +167,7 @@ class _Export:
             "cap_add": container.capability_add,
             "cap_drop": container.capability_drop,
             "sysctls": dict(container.sysctls),
-            "ulimits": {one.name: one for one in container.ulimits},
+            "ulimits": {ulimit.name: ulimit for ulimit in container.ulimits},
             "oom_score_adj": container.oom_score_adj,
             "isolation": container.isolation,
             "credential_spec": self._credential_spec(container) if account else None,
@@ -184,7 +187,10 @@ class _Export:
         target = attachment.target
         name = self._key(target)
         if name not in self._raw["networks"]:
-            spec = next((one for one in self._networks.values() if one.name == target), None)
+            spec = next(
+                (attachment for attachment in self._networks.values() if attachment.name == target),
+                None,
+            )
             self._raw["networks"][name] = self._network_keys(name, target, spec)
         aliases = list(attachment.aliases)
         if target not in PREDEFINED_NETWORKS and aliases[-1:] == [key]:
@@ -298,7 +304,9 @@ class _Export:
         assert container.privileges is not None
         account = container.privileges.credential_spec
         assert account is not None
-        ids = {one.config_id: one.config_name for one in container.configs if one.config_id}
+        ids = {
+            config.config_id: config.config_name for config in container.configs if config.config_id
+        }
         name = ids.get(account.config, account.config)
         config = self._payload("configs", name) if name else ""
         return _without_empty(
@@ -324,8 +332,10 @@ class _Export:
             again = read.services[f"{self._stack}_{key}"]
             if spec.name != again.name:
                 self._note(f"service {spec.name} is called {again.name} in a stack")
-            for one in differences(comparable_spec(spec, key), comparable_spec(again, key)):
-                self._note(f"service {spec.name} differs when deployed from this file: {one}")
+            for difference in differences(comparable_spec(spec, key), comparable_spec(again, key)):
+                self._note(
+                    f"service {spec.name} differs when deployed from this file: {difference}"
+                )
 
 
 def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
@@ -346,8 +356,10 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
     )
     limits = attrs.evolve(task.resources.limits, pids=container.pids_limit)
     networks = [
-        attrs.evolve(one, aliases=tuple([alias for alias in one.aliases if alias != key]))
-        for one in sorted(task.networks, key=lambda one: one.target)
+        attrs.evolve(
+            attachment, aliases=tuple([alias for alias in attachment.aliases if alias != key])
+        )
+        for attachment in sorted(task.networks, key=lambda network: network.target)
     ]
     task = attrs.evolve(
         task,
@@ -372,10 +384,10 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
 def _by_name(references: Iterable[Any]) -> tuple[Any, ...]:
     """Return references without ids, in the order of their files, with the file's name."""
     found = [
-        attrs.evolve(renamed(one, "", named(one).name), target=named(one).file)
-        for one in references
+        attrs.evolve(renamed(reference, "", named(reference).name), target=named(reference).file)
+        for reference in references
     ]
-    return tuple(sorted(found, key=lambda one: (one.target, named(one).name)))
+    return tuple(sorted(found, key=lambda reference: (reference.target, named(reference).name)))
 
 
 def _plain_mount(mount: Mount) -> Mount:
@@ -427,7 +439,11 @@ def _text(content: bytes) -> str | None:
         text = content.decode()
     except UnicodeDecodeError:
         return None
-    return text if text and all(one.isprintable() or one in "\n\t" for one in text) else None
+    return (
+        text
+        if text and all(character.isprintable() or character in "\n\t" for character in text)
+        else None
+    )
 
 
 def _deploy(spec: ServiceSpec) -> dict[str, Any]:

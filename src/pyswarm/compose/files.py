@@ -78,9 +78,9 @@ def _includes(entry: Entry) -> list[Include]:
 
 def _services(entry: Entry) -> dict[str, dict[str, Any]]:
     found = {}
-    for key, one in entry.named().items():
+    for key, child in entry.named().items():
         before = entry.notes.refusals
-        raw = {} if one.is_null else one.attempt(lambda at: at.fields(SERVICE))
+        raw = {} if child.is_null else child.attempt(lambda at: at.fields(SERVICE))
         found[key] = raw or {}
         if entry.notes.refusals > before:
             found[key][HAS_MISTAKES] = True
@@ -287,10 +287,10 @@ class ProjectFiles:
         for path in paths:
             other.add(path, include.entry)
         for kind in SECTIONS:
-            for key, one in other.raw.get(kind, {}).items():
-                one = _resolve_relative(one, base, other.notes.env)
-                known = self.raw.setdefault(kind, {}).setdefault(key, one)
-                if {**known, "entry": None} != {**one, "entry": None}:
+            for key, resource in other.raw.get(kind, {}).items():
+                resource = _resolve_relative(resource, base, other.notes.env)
+                known = self.raw.setdefault(kind, {}).setdefault(key, resource)
+                if {**known, "entry": None} != {**resource, "entry": None}:
                     problem = f"another file defines {kind}.{key} differently"
                     raise include.entry.refuse(problem, "rename one of the two")
         self.origins = {**other.origins, **self.origins}
@@ -323,12 +323,12 @@ def _resolve_relative(
         )
     if "security_opt" in found:
         found["security_opt"] = tuple(
-            attrs.evolve(one, value=base.path(one.value)) if one.is_file else one
-            for one in found["security_opt"]
+            attrs.evolve(option, value=base.path(option.value)) if option.is_file else option
+            for option in found["security_opt"]
         )
     return found
 
 
 def _copy_dicts(raw: dict[str, Any]) -> dict[str, Any]:
     """Return a copy of nested dicts, so that ``clear`` leaves the original alone."""
-    return {key: _copy_dicts(one) if isinstance(one, dict) else one for key, one in raw.items()}
+    return {key: _copy_dicts(item) if isinstance(item, dict) else item for key, item in raw.items()}

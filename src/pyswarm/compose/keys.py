@@ -31,7 +31,7 @@ def concatenate(old: tuple[Any, ...], new: tuple[Any, ...]) -> tuple[Any, ...]:
 
 def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
     """Return the entries of both; for the same name, the later file's, if it has a value."""
-    return {**old, **{key: one for key, one in new.items() if one is not None or key not in old}}
+    return {**old, **{key: item for key, item in new.items() if item is not None or key not in old}}
 
 
 @attrs.frozen

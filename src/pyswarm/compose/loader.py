@@ -59,7 +59,7 @@ def load_stack(
     found = _read(files, env, read, folder, dialect, name)
     as_docker = _as_docker_reads(found)
     normalize(found, _active_profiles(profiles, found))
-    places = [one.details["at"] for one in found.notes.mistakes.values()]
+    places = [mistake.details["at"] for mistake in found.notes.mistakes.values()]
     if any(not at or (at in FILE and at not in found.raw) for at in places):
         found.notes.check(files)  # a whole section is missing, which would cause more mistakes
     stack = _assemble(name, found, tuple(files), require_contents)
@@ -86,7 +86,7 @@ def _as_docker_reads(found: ProjectFiles) -> ProjectFiles | None:
 
 def _active_profiles(profiles: Sequence[str] | None, found: ProjectFiles) -> Sequence[str]:
     if profiles is None:
-        return [one.strip() for one in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
+        return [part.strip() for part in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
     return [profiles] if isinstance(profiles, str) else profiles
 
 
@@ -171,30 +171,32 @@ def _assemble(
             continue
         with origin.find().collecting_errors():
             specs[key] = spec_of(key, services[key], origin, shared)
-    used = {one.target for spec in specs.values() for one in spec.task.networks}
-    networks = _objects_to_create(one for one in shared.networks.values() if one.name in used)
+    used = {network.target for spec in specs.values() for network in spec.task.networks}
+    networks = _objects_to_create(
+        network for network in shared.networks.values() if network.name in used
+    )
     secrets, configs = (
         _objects_to_create(shared.secrets.values()),
         _objects_to_create(shared.configs.values()),
     )
     full = {key: f"{name}_{key}" for key in services}
     places: dict[tuple[Kind, str], Entry] = {
-        **{("network", one): resource.entry for one, resource in networks.items()},
-        **{("secret", one): resource.entry for one, resource in secrets.items()},
-        **{("config", one): resource.entry for one, resource in configs.items()},
+        **{("network", key): resource.entry for key, resource in networks.items()},
+        **{("secret", key): resource.entry for key, resource in secrets.items()},
+        **{("config", key): resource.entry for key, resource in configs.items()},
         **{("service", full[key]): found.origins[key][0] for key in specs},
     }
     return Stack(
         name=name,
-        networks={one: resources.network_spec(resource) for one, resource in networks.items()},
-        secrets={one: resources.secret_spec(resource) for one, resource in secrets.items()},
-        configs={one: resources.config_spec(resource) for one, resource in configs.items()},
+        networks={key: resources.network_spec(resource) for key, resource in networks.items()},
+        secrets={key: resources.secret_spec(resource) for key, resource in secrets.items()},
+        configs={key: resources.config_spec(resource) for key, resource in configs.items()},
         services={full[key]: spec for key, spec in specs.items()},
         secret_data=_payloads(secrets, found, require_contents),
         config_data=_payloads(configs, found, require_contents),
         external=tuple(_external(specs.values(), shared)),
         after={
-            full[key]: {full[one]: until for one, until in waited.items()}
+            full[key]: {full[dependency]: until for dependency, until in waited.items()}
             for key, waited in order.items()
             if waited
         },
@@ -206,14 +208,14 @@ def _assemble(
 
 def _objects_to_create(found: Iterable[SharedResource]) -> dict[str, SharedResource]:
     """Return the objects to create, by full name."""
-    return {one.name: one for one in found if not one.external}
+    return {resource.name: resource for resource in found if not resource.external}
 
 
 def _external(specs: Iterable[ServiceSpec], shared: StackContext) -> Iterator[External]:
     """Yield the objects that services use and the files do not define."""
     used: set[tuple[Kind, str]] = set()
     for spec in specs:
-        used |= {("network", one.target) for one in spec.task.networks}
+        used |= {("network", network.target) for network in spec.task.networks}
         used |= {(kind, name) for kind, _, name, _ in map(named, references(spec.task))}
     kinds: tuple[tuple[Kind, Mapping[str, SharedResource]], ...] = (
         ("network", shared.networks),

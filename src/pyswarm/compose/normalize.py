@@ -70,7 +70,7 @@ def _select_profiles(services: dict[str, Service], active: Collection[str]) -> N
         key: profiles
         for key, service in services.items()
         if (profiles := service.pop("profiles", ()))
-        if "*" not in active and not any(one in active for one in profiles)
+        if "*" not in active and not any(profile in active for profile in profiles)
     }
     for key in inactive:
         del services[key]
@@ -136,7 +136,7 @@ def _memory_mounts(service: Service, origin: Origin) -> None:
 def _mount(service: Service, use: VolumeUse) -> None:
     """Add a mount, unless the service's own ``volumes`` has one at that target."""
     volumes = service.get("volumes", ())
-    if all(one.target != use.target for one in volumes):
+    if all(volume.target != use.target for volume in volumes):
         service["volumes"] = (*volumes, use)
 
 

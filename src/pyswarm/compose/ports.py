@@ -94,7 +94,7 @@ def _parse_short_syntax(entry: Entry) -> tuple[PortConfig, ...]:
         texts = [f"{port}:{target}{protocol}" for port in range(int(first), int(last) + 1)]
     else:
         texts = [f"{published}:{target}{protocol}" if published else f"{target}{protocol}"]
-    return tuple(port for one in texts for port in parse_ports(one))
+    return tuple(port for item in texts for port in parse_ports(item))
 
 
 def _warn_of_address(entry: Entry, address: str) -> None:

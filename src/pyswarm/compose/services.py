@@ -69,13 +69,13 @@ def _image(entry: Entry) -> str:
 
 def _ulimits(entry: Entry) -> dict[str, Ulimit]:
     found = {}
-    for key, one in entry.named().items():
-        if one.value.__class__ is ScalarNode:
-            found[key] = Ulimit(key, limit(one), limit(one))
+    for key, child in entry.named().items():
+        if child.value.__class__ is ScalarNode:
+            found[key] = Ulimit(key, limit(child), limit(child))
             continue
-        raw = one.fields({"soft": limit, "hard": limit})
+        raw = child.fields({"soft": limit, "hard": limit})
         if len(raw) < 2:
-            raise one.refuse("'soft' and 'hard' belong together")
+            raise child.refuse("'soft' and 'hard' belong together")
         found[key] = Ulimit(key, **raw)
     return found
 
@@ -89,13 +89,13 @@ def hosts(entry: Entry) -> tuple[str, ...]:
         for item in entry.entries():
             key, _, address = text(item).partition("=" if "=" in text(item) else ":")
             found.append((item, key, address))
-    for one, key, address in found:
-        if not address or one.is_null:
-            one.warn(f"{key!r} has no address, it is ignored", "write NAME:IP")
+    for child, key, address in found:
+        if not address or child.is_null:
+            child.warn(f"{key!r} has no address, it is ignored", "write NAME:IP")
     return tuple(
         f"{address.removeprefix('[').removesuffix(']')} {key}"
-        for one, key, address in found
-        if address and not one.is_null
+        for entry, key, address in found
+        if address and not entry.is_null
     )
 
 
@@ -186,8 +186,10 @@ FILE_USE: Keys = {
 def _networks(entry: Entry) -> dict[str, ObjectUse]:
     if entry.value.__class__ is MappingNode:
         return {
-            key: ObjectUse(key, {} if one.is_null else one.attempt(_network_use, {}) or {}, one)
-            for key, one in entry.named().items()
+            key: ObjectUse(
+                key, {} if child.is_null else child.attempt(_network_use, {}) or {}, child
+            )
+            for key, child in entry.named().items()
         }
     return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
 
@@ -234,8 +236,8 @@ def depends_on(entry: Entry) -> dict[str, ObjectUse]:
     """Read the other services, and the condition for each."""
     if entry.value.__class__ is MappingNode:
         return {
-            key: ObjectUse(key, {} if one.is_null else one.fields(DEPENDENCY), one)
-            for key, one in entry.named().items()
+            key: ObjectUse(key, {} if child.is_null else child.fields(DEPENDENCY), child)
+            for key, child in entry.named().items()
         }
     return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
 

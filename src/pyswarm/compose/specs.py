@@ -120,17 +120,17 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         "platforms": [raw["platform"]] if "platform" in raw else None,
         "secrets": _files(SecretReference, "secret", raw.get("secrets", ()), shared.secrets),
         "configs": _configs(raw, shared.configs),
-        "ulimits": [one for _, one in sorted(raw.get("ulimits", {}).items())],
+        "ulimits": [ulimit for _, ulimit in sorted(raw.get("ulimits", {}).items())],
         "privileges": privileges(
             _credentials(raw, shared.configs, origin), raw.get("security_opt", ()), shared.read
         ),
     }
-    if any(one in raw for one in DNS_KEYS):
-        found["dns"] = DNSConfig(*(raw.get(one, ()) for one in DNS_KEYS))
+    if any(key in raw for key in DNS_KEYS):
+        found["dns"] = DNSConfig(*(raw.get(key, ()) for key in DNS_KEYS))
     if "logging" in raw:
         logging = raw["logging"]
         found["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
-    options: Any = {one: value for one, value in found.items() if value is not None}
+    options: Any = {key: value for key, value in found.items() if value is not None}
     spec = service_spec(f"{shared.stack}_{key}", **options)
     return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), wanted))
 
@@ -217,7 +217,7 @@ def _attachments(
                 driver_options=raw.get("driver_opts", {}),
             )
         )
-    return sorted(found, key=lambda one: one.target)
+    return sorted(found, key=lambda reference: reference.target)
 
 
 def _files(
@@ -234,7 +234,7 @@ def _files(
         if target in found:
             use.entry.note(use.entry.refuse(f"another {kind} already has the target {target!r}"))
         found[target] = cls("", known[use.key].name, target, **more)
-    return sorted(found.values(), key=lambda one: named(one).name)
+    return sorted(found.values(), key=lambda reference: named(reference).name)
 
 
 def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
@@ -243,7 +243,7 @@ def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> lis
     account = raw.get("credential_spec", {}).get("config")
     if account in known:
         found.append(ConfigReference("", known[account].name, runtime=True))
-    return sorted(found, key=lambda one: one.config_name)
+    return sorted(found, key=lambda config: config.config_name)
 
 
 def _credentials(
@@ -280,5 +280,9 @@ def _capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], l
 
 
 def _full_names(capabilities: Iterable[str]) -> set[str]:
-    upper = {one.strip().upper() for one in capabilities} - {"", "RESET"}
-    return {ALL} if ALL in upper else {f"CAP_{one.removeprefix('CAP_')}" for one in upper}
+    upper = {capability.strip().upper() for capability in capabilities} - {"", "RESET"}
+    return (
+        {ALL}
+        if ALL in upper
+        else {f"CAP_{capability.removeprefix('CAP_')}" for capability in upper}
+    )

@@ -30,9 +30,11 @@ def merged_document(found: ProjectFiles) -> dict[str, Any]:
     written: dict[str, Any] = {}
     for kind in ("services", *RESOURCE_SECTIONS):
         keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
-        things = found.raw.get(kind, {})
-        if things:
-            written[kind] = {name: _section(keys, one, found) for name, one in things.items()}
+        resources = found.raw.get(kind, {})
+        if resources:
+            written[kind] = {
+                name: _section(keys, resource, found) for name, resource in resources.items()
+            }
     return written
 
 
@@ -58,18 +60,18 @@ def _value(key: Key, value: Any, found: ProjectFiles) -> Any:
         return write(value)
     if not isinstance(value, Mapping):
         return _plain(value, found)
-    if key.keys and not any(isinstance(one, ObjectUse) for one in value.values()):
+    if key.keys and not any(isinstance(item, ObjectUse) for item in value.values()):
         return _section(key.keys, value, found)
-    return {name: _plain(one, found) for name, one in value.items()}
+    return {name: _plain(item, found) for name, item in value.items()}
 
 
 def _plain(value: Any, found: ProjectFiles) -> Any:
     if isinstance(value, str):
         return _text(value)
     if isinstance(value, tuple):
-        return [_plain(one, found) for one in value]
+        return [_plain(item, found) for item in value]
     if isinstance(value, Mapping):
-        return {key: _plain(one, found) for key, one in value.items()}
+        return {key: _plain(item, found) for key, item in value.items()}
     if isinstance(value, VolumeUse):
         written = _section(LONG_SYNTAX, value.raw, found)
         if value.raw["type"] == "bind" and "source" in written:
@@ -79,7 +81,7 @@ def _plain(value: Any, found: ProjectFiles) -> Any:
         path = found.base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, ObjectUse):
-        return {key: _plain(one, found) for key, one in value.raw.items()} or None
+        return {key: _plain(item, found) for key, item in value.raw.items()} or None
     write = WRITERS_BY_TYPE.get(value.__class__)
     return value if write is None else write(value)
 
@@ -135,7 +137,11 @@ WRITERS_BY_TYPE: dict[type, Callable[[Any], Any]] = {
     PortConfig: _port,
     RestartPolicy: _restart,
     IPAMConfig: _addresses,
-    Ulimit: lambda one: one.soft if one.soft == one.hard else {"soft": one.soft, "hard": one.hard},
-    Preference: lambda one: {"spread": one.spread},
-    GenericResource: lambda one: {"discrete_resource_spec": {"kind": one.kind, "value": one.count}},
+    Ulimit: lambda ulimit: (
+        ulimit.soft if ulimit.soft == ulimit.hard else {"soft": ulimit.soft, "hard": ulimit.hard}
+    ),
+    Preference: lambda preference: {"spread": preference.spread},
+    GenericResource: lambda resource: {
+        "discrete_resource_spec": {"kind": resource.kind, "value": resource.count}
+    },
 }

@@ -162,7 +162,7 @@ class Wire:
                 return self._decode_model(MODEL[content[0]], content[1])
             case "v":
                 return self._construct(
-                    content[0], [self._decode(one, depth + 1) for one in content[1]]
+                    content[0], [self._decode(item, depth + 1) for item in content[1]]
                 )
         return self._decode_special(tag, content, depth)
 
@@ -174,7 +174,7 @@ class Wire:
                     handle.warnings = tuple(content[2])
                 return handle
             case "packed":
-                slices = [msgpack.unpackb(one, strict_map_key=False) for one in content[0]]
+                slices = [msgpack.unpackb(item, strict_map_key=False) for item in content[0]]
                 return [self._decode(item, depth + 1) for items in slices for item in items]
             case "change":
                 return core.Change(*[self._decode(part, depth + 1) for part in content[0]])
@@ -228,7 +228,9 @@ class _SourceLine:
 def _plan_to_parts(plan: core.Plan) -> tuple[Any, ...]:
     """Return a plan's parts: nodes, networks' drivers and tasks in the scheduler's form."""
     scheduler = plan.scheduler
-    planned = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
+    planned = [assignment.task for assignment in plan.assignments] + [
+        waiting.task for waiting in plan.pending
+    ]
     return (
         [info.node for info in scheduler.by_id.values()],
         scheduler.drivers,

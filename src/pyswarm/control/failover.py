@@ -21,11 +21,18 @@ from pyswarm.control.authentication import DESCRIPTION_BYTES_MAX, Description, a
 from pyswarm.control.client import Connection
 from pyswarm.control.frames import ANSWER_BYTES_MAX, PULSE_S, BadFrame, Frames
 from pyswarm.errors import InvalidArgument, PeerUnreachable, Unavailable, WrongSecret, shown
-from pyswarm.ioutil.addresses import DEFAULT_PORT, SWARM_SCHEME, Address, is_ip, peer_address, split
+from pyswarm.ioutil.addresses import (
+    DEFAULT_PORT,
+    SWARM_SCHEME,
+    HostPort,
+    is_ip,
+    peer_address,
+    split,
+)
 from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.errorgroups import beside, cause_of
+from pyswarm.ioutil.errorgroups import cause_of, run_alongside
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, blind_context, derive_keys
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model.strings import trimmed
 
@@ -51,7 +58,7 @@ WRONG_SECRET = "it has another secret"
 EXAMPLE = "the form is pyswarm://NAME or pyswarm://10.0.0.5,10.0.0.6:2378"
 
 
-def parse_url(url: str) -> tuple[Address, ...]:
+def parse_url(url: str) -> tuple[HostPort, ...]:
     """Return the addresses in a ``pyswarm://`` URL. Raises ``InvalidArgument``."""
     text = trimmed(url)[len(SWARM_SCHEME) :].removesuffix("/")
     if any(mark in text for mark in "@?#/"):  # the URL is not shown, as it may contain the secret
@@ -70,7 +77,7 @@ def parse_url(url: str) -> tuple[Address, ...]:
 class _Replica:
     """An authenticated connection, on which the control protocol has not begun yet."""
 
-    address: Address
+    address: HostPort
     description: Description
     channel: Channel
     frames: Frames
@@ -83,7 +90,7 @@ class Failover:
         """Check the arguments. Raises ``InvalidArgument``."""
         self._entries = parse_url(url)
         self._keys = derive_keys(secret)
-        self._context = blind_context()
+        self._context = unverified_context()
         self._context.set_alpn_protocols([CONTROL_PROTOCOL])
         self._last: Description | None = None
         self._successor: _Replica | None = None
@@ -128,7 +135,7 @@ class Failover:
 
         with replica.channel, trio.CancelScope() as scope:
             try:
-                async with beside(watch):
+                async with run_alongside(watch):
                     await connection.run_on(replica.frames)
             except Unavailable as error:
                 self._reasons[str(replica.address)] = error.message
@@ -165,47 +172,51 @@ class Failover:
 
     # -- finding a replica
 
-    async def _find(self, instead_of: Address | None = None) -> _Replica | None:
+    async def _find(self, instead_of: HostPort | None = None) -> _Replica | None:
         """Return a replica that has a leader. Unless it is to replace the one at ``instead_of``, a
         replica without a leader is the second choice: it can report its state."""
         self._reasons = {}
         found: list[_Replica] = []
         best = None
 
-        async def attempt(address: Address, finished: trio.Event) -> None:
+        async def attempt(address: HostPort, finished: trio.Event) -> None:
             if (replica := await self._connect(address)) is not None:
                 found.append(replica)
                 if replica.description.has_leader:
                     nursery.cancel_scope.cancel()
             finished.set()
 
-        addresses = [one for one in await self._addresses() if one != instead_of]
+        addresses = [address for address in await self._addresses() if address != instead_of]
         try:
             async with trio.open_nursery() as nursery:
                 for address in addresses:
                     nursery.start_soon(attempt, address, finished := trio.Event())
                     with trio.move_on_after(STAGGER_S):
                         await finished.wait()
-            usable = [one for one in found if one.description.has_leader or instead_of is None]
-            best = max(usable, key=lambda one: one.description.has_leader, default=None)
+            usable = [
+                candidate
+                for candidate in found
+                if candidate.description.has_leader or instead_of is None
+            ]
+            best = max(usable, key=lambda candidate: candidate.description.has_leader, default=None)
             return best
         finally:
             for replica in found:
                 if replica is not best:
                     replica.channel.close()
 
-    async def _addresses(self) -> list[Address]:
+    async def _addresses(self) -> list[HostPort]:
         """Return the URL's present addresses in random order, then the other known managers."""
         listed = [entry for entry in self._entries if is_ip(entry.host)]
 
-        async def resolve(entry: Address) -> None:
+        async def resolve(entry: HostPort) -> None:
             try:
                 with trio.fail_after(RESOLVE_S):
                     infos = await trio.socket.getaddrinfo(entry.host, None, type=socket.SOCK_STREAM)
             except (OSError, trio.TooSlowError):
                 self._reasons[str(entry)] = "the name does not resolve"
             else:
-                listed.extend(Address(str(info[4][0]), entry.port) for info in infos)
+                listed.extend(HostPort(str(info[4][0]), entry.port) for info in infos)
 
         async with trio.open_nursery() as nursery:
             for entry in self._entries:
@@ -215,7 +226,7 @@ class Failover:
         known = () if self._last is None else self._last.managers
         return list(dict.fromkeys([*listed, *map(split, known)]))
 
-    async def _connect(self, address: Address) -> _Replica | None:
+    async def _connect(self, address: HostPort) -> _Replica | None:
         """Connect to one address. If no replica of this swarm answers there, note the reason."""
         try:
             with trio.fail_after(CONNECT_S):
@@ -237,7 +248,7 @@ class Failover:
         self._reasons[str(address)] = reason
         return None
 
-    async def _authenticate(self, address: Address, channel: Channel) -> _Replica:
+    async def _authenticate(self, address: HostPort, channel: Channel) -> _Replica:
         await channel.handshake()
         if channel.protocol != CONTROL_PROTOCOL:
             raise Unavailable("it is not a pyswarm node, or runs a version that serves no clients")
@@ -253,7 +264,9 @@ class Failover:
     # -- errors
 
     def _check_secret(self) -> None:
-        if peers := sorted(one for one, why in self._reasons.items() if why == WRONG_SECRET):
+        if peers := sorted(
+            address for address, why in self._reasons.items() if why == WRONG_SECRET
+        ):
             raise WrongSecret(
                 f"the replicas at {', '.join(peers)} do not accept this secret",
                 hint="use the secret that they were given for Cluster.form, and connect without a "

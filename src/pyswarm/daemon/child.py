@@ -29,13 +29,13 @@ from pyswarm.daemon.child_reports import Reports
 from pyswarm.daemon.shared import PROCESSES_MAX, serve_node
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, Unavailable, encode_error
 from pyswarm.ioutil import fork, procfs
-from pyswarm.ioutil.errorgroups import beside, plain_errors
-from pyswarm.ioutil.listener import Address, SocketStream, accept_all, listening
+from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
+from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended, run_under_trio, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.ioutil.temporary import remove_tree
-from pyswarm.sdk.backends.child.description import Launch, unpack
+from pyswarm.sdk.backends.child.description import NodeLaunch, unpack
 from pyswarm.sdk.backends.child.methods import OUTPUT, SOCKET, ProcessMethods, Updates
 from pyswarm.sdk.backends.local import constructors
 from pyswarm.sdk.backends.local.member import Member
@@ -76,7 +76,7 @@ def main(make_cluster: MakeCluster) -> None:
 class NodeProcess:
     """A node, and the clients that keep it running."""
 
-    def __init__(self, launch: Launch, make_cluster: MakeCluster) -> None:
+    def __init__(self, launch: NodeLaunch, make_cluster: MakeCluster) -> None:
         self.launch = launch
         self._make_cluster = make_cluster
         self._directory = Path(launch.directory)
@@ -112,11 +112,13 @@ class NodeProcess:
             for name in (meeting.LOCK, OUTPUT):
                 stack.enter_context(private(self._directory / name))
             path = stack.enter_context(meeting.socket_path(self._directory))
-            address = Address(path=os.path.join(os.path.dirname(path), SOCKET))
+            address = ListenAddress(path=os.path.join(os.path.dirname(path), SOCKET))
             async with (
                 listening([address]) as (sock,),
-                beside(partial(accept_all, sock, serve, trio.CapacityLimiter(PROCESSES_MAX))),
-                beside(self._poll),
+                run_alongside(
+                    partial(accept_all, sock, serve, trio.CapacityLimiter(PROCESSES_MAX))
+                ),
+                run_alongside(self._poll),
             ):
                 self._reports.install(self.launch.log_level)
                 while not self._has_launcher_connected and not _has_input_ended():
@@ -148,7 +150,7 @@ class NodeProcess:
                 node = partial(
                     serve_node, path, plan.settings, steps, self._make_cluster, self._on_running
                 )
-                async with beside(node):
+                async with run_alongside(node):
                     await self._wait_unneeded()
         except SwarmError as error:
             self._failure = encode_error(error)
@@ -158,7 +160,7 @@ class NodeProcess:
             )
             self._failure = encode_error(Internal(f"{type(problem).__name__}: {problem}"))
 
-    def _plan(self) -> constructors.Plan:
+    def _plan(self) -> constructors.StartPlan:
         launch = self.launch
         name, arguments = launch.constructor, unpack(launch.arguments)
         if launch.has_observer:

@@ -16,7 +16,7 @@ import trio
 from pyswarm.control.server import ControlServer, MakeCluster
 from pyswarm.daemon.host import Host
 from pyswarm.daemon.rpc_methods import HostMethods
-from pyswarm.ioutil.listener import Address, accept_all, listening
+from pyswarm.ioutil.listener import ListenAddress, accept_all, listening
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
 
@@ -28,13 +28,13 @@ async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIte
     The new socket replaces that of a dead process. Raises ``AlreadyExists`` and ``Unavailable``.
     """
     control = ControlServer(host, make_cluster, HostMethods(host))
-    places = trio.CapacityLimiter(CONNECTIONS_MAX)
+    limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
     async with (
-        listening([Address(path=os.fspath(path))]) as sockets,
+        listening([ListenAddress(path=os.fspath(path))]) as sockets,
         trio.open_nursery() as nursery,
     ):
         for sock in sockets:
-            nursery.start_soon(accept_all, sock, control.serve, places)
+            nursery.start_soon(accept_all, sock, control.serve, limiter)
         try:
             yield
         finally:

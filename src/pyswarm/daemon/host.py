@@ -530,11 +530,13 @@ def _managers(member: sdk.Member) -> tuple[RemoteManager, ...]:
     machine = member.node.machine
     if machine.manager is not None:
         return tuple(
-            RemoteManager(one.id, one.manager.addr)
-            for one in machine.manager.store.nodes()
-            if one.manager is not None
+            RemoteManager(node.id, node.manager.addr)
+            for node in machine.manager.store.nodes()
+            if node.manager is not None
         )
-    return tuple(RemoteManager(one.node_id, one.addr) for one in machine.record().managers)
+    return tuple(
+        RemoteManager(manager.node_id, manager.addr) for manager in machine.record().managers
+    )
 
 
 @asynccontextmanager

@@ -87,7 +87,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
         ExitStack() as startup,
     ):
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # the parent may have blocked them
-        startup.enter_context(private_paths.expecting())
+        startup.enter_context(private_paths.opening_sockets())
         async with (
             open_host(config.host) as host,
             serving(host, control, make_cluster),
@@ -124,8 +124,8 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
     """Check all addresses of the Engine API, and return those that are not read-only, with the one
     for ``pyswarm exec`` and for tasks that mount Docker's socket. Raises ``InvalidArgument``."""
     tls = config.tls is not None
-    places = [parse_address(one, tls=tls) for one in config.addresses]
-    read_only_places = [parse_address(one, tls=tls) for one in config.read_only_addresses]
+    places = [parse_address(address, tls=tls) for address in config.addresses]
+    read_only_places = [parse_address(address, tls=tls) for address in config.read_only_addresses]
     if tls and all(place.path for place in (*places, *read_only_places)):
         raise InvalidArgument(
             "TLS applies only to tcp:// addresses of the Engine API, but none was given",

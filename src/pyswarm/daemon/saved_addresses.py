@@ -49,7 +49,7 @@ class AddressFile:
         if not isinstance(raw, dict) or raw.pop("format", None) != FORMAT:
             raise InvalidArgument(f"{self._path} is not in format {FORMAT}")
         known = {field.name for field in attrs.fields(SavedAddresses)}
-        if not raw.keys() <= known or not all(isinstance(one, str) for one in raw.values()):
+        if not raw.keys() <= known or not all(isinstance(setting, str) for setting in raw.values()):
             raise InvalidArgument(f"{self._path} has fields that this version does not know")
         return SavedAddresses(**raw)
 

@@ -27,8 +27,8 @@ from pyswarm.control import meeting
 from pyswarm.control.client import Connection
 from pyswarm.control.server import ControlServer, MakeCluster
 from pyswarm.errors import AlreadyExists, Unavailable
-from pyswarm.ioutil.errorgroups import beside, plain_errors
-from pyswarm.ioutil.listener import Address, accept_all, listening
+from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
+from pyswarm.ioutil.listener import ListenAddress, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
@@ -70,7 +70,7 @@ class SharedNode:
             SystemFiles().make_directory(self.directory)
         connection = Connection(repeats_calls=True)
         with meeting.socket_path(self.directory) as path:
-            async with beside(partial(self._keep_connected, connection, path, timeout)):
+            async with run_alongside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
                 yield RemoteBackend(connection)
 
@@ -143,7 +143,7 @@ async def serve_node(
     prepare, wait = steps
     # The socket comes first, since only what exists can be hidden from tasks.
     async with (
-        listening([Address(path=path)]) as (sock,),
+        listening([ListenAddress(path=path)]) as (sock,),
         sdk.running(settings, partial(_prepare, prepare), sdk.at_once) as member,
     ):
         await wait_replayed(member.node)
@@ -151,7 +151,7 @@ async def serve_node(
         control = ControlServer(_RunningNode(member), make_cluster, is_for_application=True)
         control.accepts_new_clients = False
         limiter = trio.CapacityLimiter(PROCESSES_MAX)
-        async with beside(partial(accept_all, sock, control.serve, limiter)):
+        async with run_alongside(partial(accept_all, sock, control.serve, limiter)):
             await wait(member)
             control.accepts_new_clients = True
             await trio.sleep_forever()

@@ -99,7 +99,7 @@ class NetworkAttachments:
             tasks = self.of(container_id)
             for task in tasks:
                 await self._networks.attach(task, namespace)
-            ids = [one.network_id for task in tasks for one in task.networks]
+            ids = [network.network_id for task in tasks for network in task.networks]
             asker = Asker((*ids, ENGINE_NETWORK) if has_other_networks else tuple(ids))
             if tasks:
                 await self._start_resolver(container_id, namespace, asker, resolv_conf)

@@ -76,17 +76,19 @@ class HostPorts:
         """Return the variables that tell a task where to listen, unless the service sets them."""
         if task.id not in self._by_task:
             ports = task.endpoint.ports if task.endpoint is not None else ()
-            meshed = [one for one in ports if _is_forwarded(one)]
-            env = {port_name(one): str(self._free_port(one.protocol)) for one in meshed}
+            forwarded = [port for port in ports if _is_forwarded(port)]
+            env = {port_name(port): str(self._free_port(port.protocol)) for port in forwarded}
             self._by_task[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
         container = task.spec.container
         own = parse_environment(container.env) if container is not None else {}
-        return {name: one for name, one in self._by_task[task.id].items() if name not in own}
+        return {
+            name: assigned for name, assigned in self._by_task[task.id].items() if name not in own
+        }
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
         """Reserve the ports that an earlier node gave to a task with this environment."""
-        given = {name: one for name, one in env.items() if name.startswith("PYSWARM_PORT_")}
-        self._used |= {int(one): None for one in given.values() if one.isdecimal()}
+        given = {name: text for name, text in env.items() if name.startswith("PYSWARM_PORT_")}
+        self._used |= {int(assigned): None for assigned in given.values() if assigned.isdecimal()}
         self._by_task[task_id] = given | ({ADDRESS: env[ADDRESS]} if ADDRESS in env else {})
 
     def forget(self, task_id: str) -> None:
@@ -122,17 +124,19 @@ def _unnumbered_ports(task: TaskContext) -> list[PortConfig]:
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
     own = parse_environment(task.container.env)
     return [
-        one
-        for one in ports
-        if one.publish_mode is PublishMode.HOST
-        and not (one.published_port or one.protocol is Protocol.SCTP or port_name(one) in own)
+        port
+        for port in ports
+        if port.publish_mode is PublishMode.HOST
+        and not (port.published_port or port.protocol is Protocol.SCTP or port_name(port) in own)
     ]
 
 
 def on_host(task: TaskContext) -> TaskContext:
     """Return the task in its host's network, with a free port for each unnumbered host port."""
     task = task.on_host()
-    chosen = {port_name(one): str(free_port(str(one.protocol))) for one in _unnumbered_ports(task)}
+    chosen = {
+        port_name(port): str(free_port(str(port.protocol))) for port in _unnumbered_ports(task)
+    }
     return attrs.evolve(task, env={**task.env, **chosen}) if chosen else task
 
 
@@ -145,7 +149,7 @@ def chosen_ports(task: TaskContext) -> tuple[PortConfig, ...]:
 def in_namespace(task: TaskContext) -> TaskContext:
     """Return the task with a network namespace of its own, where it may listen at all addresses."""
     variables = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
-    variables |= {port_name(one): str(one.target_port) for one in _unnumbered_ports(task)}
+    variables |= {port_name(port): str(port.target_port) for port in _unnumbered_ports(task)}
     return attrs.evolve(
         task, env={**task.env, **variables, **task.names_env()}, host_env={}, names_env=dict
     )
@@ -179,7 +183,7 @@ def find_address(
     if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
         return "127.0.0.1", assigned
     candidates = dict.fromkeys(
-        filter(None, (assigned, number, *(one.published_port for one in own)))
+        filter(None, (assigned, number, *(port.published_port for port in own)))
     )
     found = listening(pids, protocol, candidates)
     address = env.get(ADDRESS, "")

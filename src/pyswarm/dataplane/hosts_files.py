@@ -195,7 +195,7 @@ class HostsFiles:
     async def write(self) -> None:
         """Write the files whose names have changed, one in each step of the event loop."""
         stale, self._stale = self._stale, set()
-        for file in [one for asker in stale for one in self._files.get(asker, {}).values()]:
+        for file in [hosts for asker in stale for hosts in self._files.get(asker, {}).values()]:
             if file.users:
                 with suppress(OSError):
                     file.create(self._directory.ensure())
@@ -364,14 +364,16 @@ class TaskNames:
     def _variables(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables, except those that the service sets itself."""
         own = parse_environment(task.container.env)
-        return {name: one for name, one in self._entries[task.id].env.items() if name not in own}
+        return {
+            name: setting for name, setting in self._entries[task.id].env.items() if name not in own
+        }
 
     def _address(self, task: Task) -> str:
         """Return the loopback address for the task's first address on a network; "" if it has
         none."""
-        for one in task.networks:
-            network = self.names.view.networks.get(one.network_id)
-            for address in one.addresses if network is not None else ():
+        for attachment in task.networks:
+            network = self.names.view.networks.get(attachment.network_id)
+            for address in attachment.addresses if network is not None else ():
                 assert network is not None
                 if found := loopback_of(network.network, address.partition("/")[0]):
                     return found
@@ -434,6 +436,6 @@ def _forwarder(task: TaskContext, open_inside: OpenSocket | None) -> Forwarder |
     dns = task.container.dns
     if dns is None or not dns.nameservers:
         return None
-    text = "\n".join([f"nameserver {one}" for one in dns.nameservers])
+    text = "\n".join([f"nameserver {nameserver}" for nameserver in dns.nameservers])
     conf = ResolvConf.parse(f"{text}\noptions {' '.join(dns.options)}")
     return Forwarder(lambda: conf, open_inside=open_inside)

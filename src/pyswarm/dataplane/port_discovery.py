@@ -147,21 +147,21 @@ class PortWatcher:
 
 def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
     """Return each task's sockets. Tasks in the node's process are told apart by their addresses."""
-    addresses = [one.task.env.get(ADDRESS, "") for one in watches if one.pids is None]
+    addresses = [watch.task.env.get(ADDRESS, "") for watch in watches if watch.pids is None]
     at: dict[str, list[Socket]] = {}
     for protocol in PROTOCOLS if addresses else ():
         try:
             wanted = addresses if len(addresses) <= FILTERED_MAX else [""]
-            found = [end for one in wanted for end in listeners(str(protocol), one)]
+            found = [end for watched in wanted for end in listeners(str(protocol), watched)]
         except OSError:
             found = listening((os.getpid(),), str(protocol))
         for host, port in found:
             at.setdefault(host, []).append((protocol, host, port))
     return [
-        at.get(one.task.env.get(ADDRESS, ""), ())
-        if one.pids is None
-        else [(kind, *end) for kind in PROTOCOLS for end in listening(one.pids, str(kind))]
-        for one in watches
+        at.get(watch.task.env.get(ADDRESS, ""), ())
+        if watch.pids is None
+        else [(kind, *end) for kind in PROTOCOLS for end in listening(watch.pids, str(kind))]
+        for watch in watches
     ]
 
 
@@ -181,12 +181,14 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
         elif protocol is Protocol.TCP or port < EPHEMERAL:
             own = PortConfig(port, 0, protocol, PublishMode.HOST, name=WIDE if is_wide else "")
             found.setdefault((protocol, port), own)
-    return tuple(sorted(found.values(), key=lambda one: (one.target_port, str(one.protocol))))
+    return tuple(sorted(found.values(), key=lambda port: (port.target_port, str(port.protocol))))
 
 
 def _assigned_ports(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
     """Return the free ports that the task was given, and the target ports that they stand for."""
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
-    targets = {(one.protocol, task.env.get(port_name(one), "")): one.target_port for one in ports}
+    targets = {
+        (port.protocol, task.env.get(port_name(port), "")): port.target_port for port in ports
+    }
     numbers = [(protocol, text, port) for (protocol, text), port in targets.items()]
     return {(protocol, int(text)): port for protocol, text, port in numbers if text.isdecimal()}

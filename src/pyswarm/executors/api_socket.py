@@ -71,7 +71,7 @@ async def mounts_own_socket(task: Task) -> bool:
     process's dead socket, and can never reach the new one.
     """
     mounts = await _redirect_mounts(task.spec.container.mounts if task.spec.container else ())
-    return any(one.type is MountType.BIND and _is_own_socket(one.source) for one in mounts)
+    return any(mount.type is MountType.BIND and _is_own_socket(mount.source) for mount in mounts)
 
 
 async def _redirect_mounts(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
@@ -79,7 +79,7 @@ async def _redirect_mounts(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
         await private_paths.wait_complete()  # a restarted node runs before its daemon listens
     if not _offered:
         return mounts
-    return tuple(attrs.evolve(one, source=_offered[-1].source_for(one)) for one in mounts)
+    return tuple(attrs.evolve(mount, source=_offered[-1].source_for(mount)) for mount in mounts)
 
 
 def _is_own_socket(path: str) -> bool:

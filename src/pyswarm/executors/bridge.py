@@ -63,7 +63,7 @@ from pyswarm.executors.task_times import TaskTimesTable
 from pyswarm.executors.templates import expand_file
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model.objects import NodeDescription, Sealed, Task
 from pyswarm.model.session import Driven, Plain
 from pyswarm.model.specs import PortConfig
@@ -168,13 +168,13 @@ class ExecutorBridge:
         """Reserve what an earlier node gave to the tasks that the executor has adopted."""
         if isinstance(self.executor, RestoresTasks):
             self._adopted = dict(self.executor.adopted)
-        for one in self._adopted.values():
+        for adopted in self._adopted.values():
             if self.names is not None:
-                self.names.resume(one.id, one.env)
-            if self.host_ports is not None and not one.network_namespace:
-                self.host_ports.resume(one.id, one.env)
-            if one.user_namespace and self.networks and self.networks.space is not None:
-                self.networks.space.resume(one.user_namespace)
+                self.names.resume(adopted.id, adopted.env)
+            if self.host_ports is not None and not adopted.network_namespace:
+                self.host_ports.resume(adopted.id, adopted.env)
+            if adopted.user_namespace and self.networks and self.networks.space is not None:
+                self.networks.space.resume(adopted.user_namespace)
 
     def assigned(self, task_ids: Container[str]) -> None:
         """Note the leader's full set of assignments, and remove the adopted tasks outside it."""
@@ -258,7 +258,7 @@ class ExecutorBridge:
                     await self._shut_down(effect.task)
                     await self._detach(task_id)
                     return LOST_SOCKET
-                async with beside(partial(self._rejoin, effect)):
+                async with run_alongside(partial(self._rejoin, effect)):
                     exited = await self.health.wait(
                         effect.task,
                         is_stopping=lambda: self._is_stopping(task_id),
@@ -309,7 +309,7 @@ class ExecutorBridge:
 
         is_served = True
         with trio.CancelScope() as scope:
-            async with beside(wait_ended):
+            async with run_alongside(wait_ended):
                 is_served = await self._reconnect(effect, adopted)
         self._adopted.pop(adopted.id, None)
         if not is_served:
@@ -405,7 +405,7 @@ class ExecutorBridge:
     async def _fetch_payloads(self, effect: Perform) -> Perform:
         """Return the payloads, with those that drivers supply fetched now."""
         fetch = self._fetch
-        if fetch is None or not any(isinstance(one.payload, Driven) for one in effect.files):
+        if fetch is None or not any(isinstance(file.payload, Driven) for file in effect.files):
             return effect
         files = []
         for source in effect.files:
@@ -422,7 +422,9 @@ class ExecutorBridge:
         hostname, platform = effect.description.hostname, effect.description.platform
         sources = [source for source in effect.files if source.kind != "registry"]
         plain = {source.path: self._task_file(source) for source in sources}
-        auth = [self._open_payload(one).decode() for one in effect.files if one.kind == "registry"]
+        auth = [
+            self._open_payload(file).decode() for file in effect.files if file.kind == "registry"
+        ]
         context = task_context(task, hostname=hostname, files=plain, platform=platform)
         context = attrs.evolve(context, progress=partial(self._report_progress, task.id))
         if auth:

@@ -29,7 +29,7 @@ from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.temporary import (
     MEMORY_PLACE as MEMORY_PLACE,
     PREFIX,
-    Lock,
+    FileLock,
     TemporaryDirectory,
     remove_tree,
     sweep,
@@ -84,8 +84,9 @@ class Directories:
         os.chmod(root, 0o711)  # tasks of other users must pass through it
         self._is_open = True
         try:
-            self._locks.callback(Lock(root / "tasks").close)
-            self._locks.callback(Lock(root / "tasks.lock", is_file=True).close)  # older releases
+            self._locks.callback(FileLock(root / "tasks").close)
+            # Older releases lock this file.
+            self._locks.callback(FileLock(root / "tasks.lock", is_file=True).close)
         except OSError:
             self._locks.close()
             return  # another node's tasks are here, so nothing is removed

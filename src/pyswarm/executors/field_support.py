@@ -199,11 +199,11 @@ def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     """Yield the values at ``path``, one for each mount, that differ from the default."""
     if path[0] == "resources" or value is None:
         return
-    field = next(one for one in attrs.fields(type(value)) if one.name == path[0])
+    field = next(field for field in attrs.fields(type(value)) if field.name == path[0])
     found = getattr(value, path[0])
     if len(path) == 1:
         if found != field.default and found:
             yield found
         return
-    for one in found if isinstance(found, tuple) else (found,):
-        yield from _requested_values(one, path[1:])
+    for item in found if isinstance(found, tuple) else (found,):
+        yield from _requested_values(item, path[1:])

@@ -129,15 +129,15 @@ class TaskLog:
         count = len(lines["stdout"]) + len(lines["stderr"])
         if count <= LOG_LINES_MAX and sum(self._bytes.values()) <= LOG_BYTES_MAX:
             return None
-        return min(one[0] for one in lines.values() if one)[1].stream
+        return min(line[0] for line in lines.values() if line)[1].stream
 
     def read(self, position: int) -> tuple[list[LogLine], int]:
         """Return the lines from the absolute ``position`` on, and the next position."""
         with self._lock:
             unread = [
-                one
+                line
                 for lines in self._lines.values()
-                for one in takewhile(lambda one: one[0] >= position, reversed(lines))
+                for line in takewhile(lambda entry: entry[0] >= position, reversed(lines))
             ]
             return [line for _, line in sorted(unread)], self._written
 
@@ -307,13 +307,13 @@ class CallableExecutor(Recreatable):
             while follow and run.started:
                 if run.changed.is_set():
                     run.changed = trio.Event()
-                ended, news = run.ended.is_set(), run.changed
+                ended, changed = run.ended.is_set(), run.changed
                 lines, position = run.log.read(position)
                 for line in lines:
                     yield line
                 if ended:
                     return
-                await news.wait()
+                await changed.wait()
         finally:
             run.log.followers -= follow
 

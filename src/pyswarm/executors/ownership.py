@@ -22,7 +22,7 @@ executor need not be hashable."""
 
 def check_unused(executor: Any) -> None:
     """Raise ``InvalidArgument`` for an executor that another node uses, or has used and closed."""
-    if any(executor is one for one in _in_use):
+    if any(executor is other for other in _in_use):
         raise InvalidArgument(f"{executor!r} runs the tasks of another node", hint=_HINT)
     if isinstance(executor, TellsWhetherClosed) and executor.is_closed:
         raise InvalidArgument(f"{executor!r} was closed with the node that it ran for", hint=_HINT)
@@ -36,4 +36,4 @@ def reserve_executor(executor: Any) -> Iterator[None]:
     try:
         yield
     finally:
-        del _in_use[next(i for i, one in enumerate(_in_use) if one is executor)]
+        del _in_use[next(i for i, other in enumerate(_in_use) if other is executor)]

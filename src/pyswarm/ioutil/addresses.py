@@ -39,7 +39,7 @@ CONTAINER_INTERFACES = re.compile(
 
 
 @attrs.frozen
-class Address:
+class HostPort:
     """A host's address and a port."""
 
     host: str
@@ -54,27 +54,27 @@ class Address:
         return ipaddress.ip_address(self.host).is_unspecified
 
 
-def split(text: str, default_port: int = DEFAULT_PORT) -> Address:
+def split(text: str, default_port: int = DEFAULT_PORT) -> HostPort:
     """Split ``host[:port]``. Raises ``InvalidArgument``. The host is not checked."""
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]") or (":" in host and not host.startswith("[")):
         host, port = text, str(default_port)
     if not host or not (port.isascii() and port.isdigit() and int(port) < 65536):
         raise InvalidArgument(f"{text!r} is not an address")
-    return Address(host.removeprefix("[").removesuffix("]"), int(port))
+    return HostPort(host.removeprefix("[").removesuffix("]"), int(port))
 
 
-def peer_address(text: str, default_port: int) -> Address | None:
+def peer_address(text: str, default_port: int) -> HostPort | None:
     """Return the canonical form of an IP address or host name with an optional port, or None if
     nothing could be reached there. Raises ``InvalidArgument`` for a malformed port."""
     address = split(trimmed(text), default_port)
     if not address.port:
         return None
     if is_ip(address.host):
-        address = Address(str(ipaddress.ip_address(address.host)), address.port)
+        address = HostPort(str(ipaddress.ip_address(address.host)), address.port)
         return None if address.is_any else address
     return (
-        Address(address.host.lower(), address.port) if HOST_NAME.fullmatch(address.host) else None
+        HostPort(address.host.lower(), address.port) if HOST_NAME.fullmatch(address.host) else None
     )
 
 
@@ -92,19 +92,19 @@ def is_swarm_url(url: object) -> bool:
     return isinstance(url, str) and trimmed(url).lower().startswith(SWARM_SCHEME)
 
 
-def listen_address(text: str | None, preferred: str | None = None) -> Address:
+def listen_address(text: str | None, preferred: str | None = None) -> HostPort:
     """Return the listening address; ``preferred`` is the one advertised before a restart."""
     if text is None and preferred is not None:
-        text = preferred if _is_own(split(preferred).host) else None
+        text = preferred if _can_listen_at(split(preferred).host) else None
     text = text or DEFAULT_LISTEN
     try:
         address = split(text)
     except InvalidArgument:
-        raise InvalidArgument(f"could not parse listen address {_quoted(text)}") from None
+        raise InvalidArgument(f"could not parse listen address {_quote(text)}") from None
     return attrs.evolve(address, host=_resolve(address.host, BAD_LISTEN))
 
 
-def advertise_address(text: str | None, listen: Address, preferred: str | None = None) -> Address:
+def advertise_address(text: str | None, listen: HostPort, preferred: str | None = None) -> HostPort:
     """Return the address to advertise. Raises ``InvalidArgument`` with the candidates."""
     if text is not None:
         try:
@@ -119,20 +119,20 @@ def advertise_address(text: str | None, listen: Address, preferred: str | None =
         return listen
     if preferred is not None:
         return split(preferred)
-    return Address(_only_address(system_addresses(_version(listen.host))), listen.port)
+    return HostPort(_only_address(system_addresses(_version(listen.host))), listen.port)
 
 
-def is_here(text: str) -> bool:
+def is_local_address(text: str) -> bool:
     """Return whether this system itself has the address ``host:port``, not a NAT before it."""
-    return _is_own(split(text).host)
+    return _can_listen_at(split(text).host)
 
 
-def is_loopback(address: Address) -> bool:
+def is_loopback(address: HostPort) -> bool:
     """Return whether only this system can reach the address."""
     return ipaddress.ip_address(address.host).is_loopback
 
 
-def source_host(target: Address) -> str | None:
+def source_host(target: HostPort) -> str | None:
     """Return this system's address on its route to ``target``, or None if it has no route."""
     family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
     try:
@@ -148,11 +148,11 @@ def moved_address(text: str) -> str:
 
     This is the system's only address. If the system has several or none, it is the old address.
     """
-    if is_here(text):
+    if is_local_address(text):
         return text
     try:
         old = split(text)
-        return str(Address(_only_address(system_addresses(_version(old.host))), old.port))
+        return str(HostPort(_only_address(system_addresses(_version(old.host))), old.port))
     except InvalidArgument:
         return text
 
@@ -170,11 +170,11 @@ def _only_address(found: list[tuple[str, str]]) -> str:
         raise InvalidArgument(NO_ADDRESS, hint="specify the address to advertise")
     if len(found) == 1:
         return found[0][1]
-    (one, first), (other, second) = found[:2]
+    (interface, first), (other, second) = found[:2]
     where = (
-        f"on interface {one} ({first} and {second})"
-        if one == other
-        else f"on different interfaces ({first} on {one} and {second} on {other})"
+        f"on interface {interface} ({first} and {second})"
+        if interface == other
+        else f"on different interfaces ({first} on {interface} and {second} on {other})"
     )
     raise InvalidArgument(
         "could not choose an IP address to advertise since this system has multiple addresses "
@@ -184,15 +184,15 @@ def _only_address(found: list[tuple[str, str]]) -> str:
     )
 
 
-def _resolve(host: str, sentence: str) -> str:
+def _resolve(host: str, error_message: str) -> str:
     """Return an IP address, or the address of the interface of this name."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
         pass
-    named = next((one for one in interfaces() if one.name == host), None)
+    named = next((interface for interface in interfaces() if interface.name == host), None)
     if named is None:
-        raise InvalidArgument(sentence)
+        raise InvalidArgument(error_message)
     usable = named.usable(4) or named.usable(6)
     if not usable:
         raise InvalidArgument(f"interface {host} has no usable IPv4 or IPv6 address")
@@ -206,7 +206,7 @@ def _resolve(host: str, sentence: str) -> str:
     return usable[0]
 
 
-def _is_own(host: str) -> bool:
+def _can_listen_at(host: str) -> bool:
     """Return whether this system can listen at ``host``."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
@@ -225,17 +225,19 @@ def system_addresses(version: int = 4) -> list[tuple[str, str]]:
     The bridges of container engines and the gateways of nodes come last: they lead to no other
     host.
     """
-    up = [one for one in interfaces() if one.is_up and not one.is_loopback]
-    up = [one for one in up if one.usable(version)]
-    devices = [one for one in up if not one.kind]
-    others = [one for one in up if not CONTAINER_INTERFACES.fullmatch(one.name)]
+    up = [interface for interface in interfaces() if interface.is_up and not interface.is_loopback]
+    up = [interface for interface in up if interface.usable(version)]
+    devices = [interface for interface in up if not interface.kind]
+    others = [interface for interface in up if not CONTAINER_INTERFACES.fullmatch(interface.name)]
     chosen = devices or others or up
-    return [(one.name, address) for one in chosen for address in one.usable(version)]
+    return [
+        (interface.name, address) for interface in chosen for address in interface.usable(version)
+    ]
 
 
 def _version(host: str) -> int:
     return ipaddress.ip_address(host).version
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     return '"' + text.replace('"', '\\"') + '"'

@@ -19,11 +19,11 @@ async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[Any] = loop.create_future()
     scope = trio.CancelScope()
-    box: list[T] = []
+    results: list[T] = []
 
     async def guest() -> None:
         with scope:
-            box.append(await main(*args))
+            results.append(await main(*args))
 
     trio.lowlevel.start_guest_run(
         guest,
@@ -41,4 +41,4 @@ async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
     ended.result().unwrap()
     if cancelled is not None:
         raise cancelled
-    return box[0]
+    return results[0]

@@ -42,7 +42,7 @@ def can_make_namespaces() -> bool:
     return sys.platform == "linux" and os.geteuid() == 0 and bool(effective() >> SYS_ADMIN & 1)
 
 
-def numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
+def capability_numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
     """Return the numbers of capabilities. ``what`` names the field in errors."""
     found: list[int] = []
     for name in names:
@@ -58,7 +58,7 @@ def numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
 
 def capabilities_to_drop(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
     """Return the node's capabilities that the task must lose. Raises :class:`TaskRejected`."""
-    wanted, without = numbers(add, "CapAdd"), numbers(drop)
+    wanted, without = capability_numbers(add, "CapAdd"), capability_numbers(drop)
     own = effective() if wanted or without else 0
     missing = sorted(number for number in wanted if not own >> number & 1)
     if missing and "ALL" not in (name.upper().removeprefix("CAP_") for name in add):

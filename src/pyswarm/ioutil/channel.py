@@ -79,16 +79,16 @@ class Channel:
         """Do the TLS handshake, if there is a context. If it fails, the connection is closed and
         ``OSError`` raised (``ssl.SSLError`` is one)."""
         try:
-            while self.tls is not None and not self._shake_hands(self.tls):
+            while self.tls is not None and not self._continue_handshake(self.tls):
                 await self.drain()
-                if not await self._take_in():
+                if not await self._read_handshake_data():
                     raise ConnectionResetError("the peer closed the connection")
             await self.drain()
         except BaseException:
             self.close()
             raise
 
-    def _shake_hands(self, tls: ssl.SSLObject) -> bool:
+    def _continue_handshake(self, tls: ssl.SSLObject) -> bool:
         """Continue the handshake; return True once it is complete."""
         try:
             tls.do_handshake()
@@ -151,16 +151,20 @@ class Channel:
         """Return the bytes that have arrived; none at the end of the stream. Raises ``OSError``."""
         data = b""
         if self.tls is not None and self.incoming.pending:  # it came with the handshake
-            data = self._decrypted(self.tls)
+            data = self._decrypt_records(self.tls)
         while not data and not self.ended:
-            await self._readable()
+            await self._wait_readable()
             data = self.receive_now()
         return data
 
     async def pass_on(self, take: Callable[[bytes], None]) -> None:
         """Call ``take`` with all that :meth:`receive` would return, until the stream ends. This
         saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
-        if self.tls is not None and self.incoming.pending and (data := self._decrypted(self.tls)):
+        if (
+            self.tls is not None
+            and self.incoming.pending
+            and (data := self._decrypt_records(self.tls))
+        ):
             take(data)  # it came with the handshake
         while not self.ended:
             await trio.lowlevel.wait_readable(self.sock.fileno())
@@ -178,7 +182,7 @@ class Channel:
         if self.tls is None:
             return bytes(self.wire[:size])
         self.incoming.write(self.wire[:size])
-        return self._decrypted(self.tls)
+        return self._decrypt_records(self.tls)
 
     def give_up(self) -> None:
         """End the stream here, so that the task that waits for it wakes."""
@@ -186,7 +190,7 @@ class Channel:
         with suppress(OSError):
             self.sock.shutdown(socket.SHUT_RDWR)
 
-    def _decrypted(self, tls: ssl.SSLObject) -> bytes:
+    def _decrypt_records(self, tls: ssl.SSLObject) -> bytes:
         """Return the content of all whole records that have arrived."""
         incoming = self.incoming
         parts: list[bytes] = []
@@ -205,16 +209,16 @@ class Channel:
             self.push()
         return b"".join(parts)
 
-    async def _take_in(self) -> bool:
+    async def _read_handshake_data(self) -> bool:
         """Read bytes of the handshake into TLS; False at the end."""
         while True:
-            await self._readable()
+            await self._wait_readable()
             with suppress(BlockingIOError):
                 size = self.sock.recv_into(self.wire)
                 self.incoming.write(self.wire[:size])
                 return size > 0
 
-    async def _readable(self) -> None:
+    async def _wait_readable(self) -> None:
         if self.sock.fileno() < 0:
             raise trio.ClosedResourceError("the connection was closed here")
         await trio.lowlevel.wait_readable(self.sock)

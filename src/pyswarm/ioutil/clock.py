@@ -79,15 +79,16 @@ class SystemClock:
         return time.time() if self._simulated is None else self._wall_offset + self.monotonic()
 
 
-LAG_QUIET_S = 10.0
+LAG_WARNING_INTERVAL_S = 10.0
 """The pause between two warnings about a late loop."""
 
-LAG_TIMES = 3
-"""A leader whose loop is late this often within :data:`LAG_QUIET_S` transfers its leadership: late
-heartbeats would end it anyway. One late wake may only mean that the computer slept."""
+LATE_WAKES_MAX = 3
+"""A leader whose loop is late this often within :data:`LAG_WARNING_INTERVAL_S` transfers its
+leadership: late heartbeats would end it anyway. One late wake may only mean that the computer
+slept."""
 
 
-BUSY = (
+BUSY_HINT = (
     "other work in this process is delaying the node: with Cluster, pass own_process=True, or, if "
     "that work only blocks your trio loop, own_thread=True"
 )
@@ -108,6 +109,6 @@ class LagMonitor:
             return False
         self._late_wakes += 1
         if now >= self._quiet_until:
-            self._quiet_until, self._late_wakes = now + LAG_QUIET_S, 1
-            self.warn({"late_s": round(late_s, 3), "hint": BUSY})
-        return self._late_wakes == LAG_TIMES
+            self._quiet_until, self._late_wakes = now + LAG_WARNING_INTERVAL_S, 1
+            self.warn({"late_s": round(late_s, 3), "hint": BUSY_HINT})
+        return self._late_wakes == LATE_WAKES_MAX

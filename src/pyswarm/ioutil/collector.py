@@ -67,7 +67,7 @@ async def keep_frozen(
 
 
 @contextmanager
-def not_collecting() -> Iterator[None]:
+def gc_paused() -> Iterator[None]:
     """Pause the collector while the block makes many objects: an answer of 30 MB is parsed in a
     third of the time."""
     was_on = gc.isenabled()

@@ -16,31 +16,31 @@ BURST_MEMORY_S = 0.05  # how long another burst is expected, so that its first m
 class ConcurrencyHint:
     """Remembers the last caller, and when two last overlapped."""
 
-    __slots__ = ("_came_at", "_last", "_met_at")
+    __slots__ = ("_last_caller", "_last_overlap_at", "_last_seen_at")
 
     def __init__(self) -> None:
-        self._last: object = None
-        self._came_at = self._met_at = float("-inf")
+        self._last_caller: object = None
+        self._last_seen_at = self._last_overlap_at = float("-inf")
 
-    def has(self, who: object, now: float) -> bool:
-        """Record a call of ``who``; return whether there are other callers at this time."""
-        if who != self._last and now < self._came_at + RECENT_S:
-            self._met_at = now
-        self._last, self._came_at = who, now
-        return now < self._met_at + RECENT_S
+    def has(self, caller: object, now: float) -> bool:
+        """Record a call of ``caller``; return whether there are other callers at this time."""
+        if caller != self._last_caller and now < self._last_seen_at + RECENT_S:
+            self._last_overlap_at = now
+        self._last_caller, self._last_seen_at = caller, now
+        return now < self._last_overlap_at + RECENT_S
 
 
 class BurstHint:
     """Tells messages that come one by one from those that come in bursts."""
 
-    __slots__ = ("_came_at", "_met_at")
+    __slots__ = ("_last_overlap_at", "_last_seen_at")
 
     def __init__(self) -> None:
-        self._came_at = self._met_at = float("-inf")
+        self._last_seen_at = self._last_overlap_at = float("-inf")
 
     def is_alone(self, now: float) -> bool:
         """Record a message; return whether no other one is likely to follow it at once."""
-        if now < self._came_at + BURST_GAP_S:
-            self._met_at = now
-        self._came_at = now
-        return now >= self._met_at + BURST_MEMORY_S
+        if now < self._last_seen_at + BURST_GAP_S:
+            self._last_overlap_at = now
+        self._last_seen_at = now
+        return now >= self._last_overlap_at + BURST_MEMORY_S

@@ -123,13 +123,13 @@ def report_wrong_loop(error: BaseException) -> None:
     """In virtual time, end the test if a primitive of another event loop has caused ``error``."""
     if (report := _current_report()) is None:
         return
-    for one in _with_causes(error, set()):
-        if type(one) not in (RuntimeError, TypeError, AttributeError, DeprecationWarning):
+    for cause in _with_causes(error, set()):
+        if type(cause) not in (RuntimeError, TypeError, AttributeError, DeprecationWarning):
             continue
         for message, (problem, hint) in _WRONG_LOOP_MESSAGES.items():
-            if message in str(one):
-                failure = Unimplemented(f"{_describe_primitive(one)} {problem}", hint=hint)
-                failure.__cause__ = one
+            if message in str(cause):
+                failure = Unimplemented(f"{_describe_primitive(cause)} {problem}", hint=hint)
+                failure.__cause__ = cause
                 report(failure)
                 return
 

@@ -52,7 +52,7 @@ def first_error() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def beside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+async def run_alongside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
     """Run ``work`` during this block. An error in either cancels the other.
 
     If several things end the block at once, a request to exit comes first and a cancellation from
@@ -65,7 +65,7 @@ async def beside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
                 yield
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        exits = (one for one in leaves(group) if is_exit(one))
+        exits = (leaf for leaf in leaves(group) if is_exit(leaf))
         first = next(exits, None) or group.subgroup(trio.Cancelled)
         if first is None:
             raise
@@ -87,7 +87,7 @@ def is_exit(error: BaseException) -> bool:
     return not isinstance(error, Exception | trio.Cancelled | asyncio.CancelledError)
 
 
-def prevailing(body: BaseException | None, failure: BaseException) -> BaseException:
+def prevailing_error(body: BaseException | None, failure: BaseException) -> BaseException:
     """Return what a block raises if it has failed with ``failure`` and its body ends with ``body``.
 
     The order is: a request to exit, the caller's cancellation, the application's own exception,
@@ -102,11 +102,11 @@ def prevailing(body: BaseException | None, failure: BaseException) -> BaseExcept
 
 def leaves(group: BaseExceptionGroup[Any]) -> Iterator[BaseException]:
     """Yield the exceptions of a group and of all nested groups."""
-    for one in group.exceptions:
-        if isinstance(one, BaseExceptionGroup):
-            yield from leaves(one)
+    for exception in group.exceptions:
+        if isinstance(exception, BaseExceptionGroup):
+            yield from leaves(exception)
         else:
-            yield one
+            yield exception
 
 
 def cause_of(error: BaseException) -> BaseException:

@@ -25,7 +25,7 @@ _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 @attrs.define(eq=False)
-class Reply:
+class HttpReply:
     """The head of an answer, and its body as it arrives."""
 
     status: int
@@ -54,30 +54,30 @@ class Reply:
                 raise ResourceExhausted(f"{self._peer} answers with more than {bytes_max} bytes")
         return b"".join(parts)
 
-    def values(self) -> Values:
+    def values(self) -> JsonValues:
         """Return the JSON values of the body, with or without lines between them."""
-        return Values(self)
+        return JsonValues(self)
 
     @property
-    def is_over(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the whole answer was read, so that the connection can take another request."""
         return self._connection.our_state is self._connection.their_state is h11.DONE
 
     @property
-    def ahead(self) -> bytes:
+    def trailing_data(self) -> bytes:
         """The data that arrived after the head of an answer with status 101."""
         return self._connection.trailing_data[0]
 
 
-class Values:
+class JsonValues:
     """Iterates over the values of a body as they arrive."""
 
-    def __init__(self, reply: Reply) -> None:
+    def __init__(self, reply: HttpReply) -> None:
         self._reply = reply
         self._text = getincrementaldecoder("utf-8")("replace")
         self._rest = ""
 
-    def __aiter__(self) -> Values:
+    def __aiter__(self) -> JsonValues:
         return self
 
     async def __anext__(self) -> Any:
@@ -106,7 +106,7 @@ async def exchange(
     body: bytes | AsyncIterable[bytes] = b"",
     *,
     peer: str,
-) -> Reply:
+) -> HttpReply:
     """Send a request and read the head of its answer. ``peer`` names the other side in errors. The
     connection ends with the answer, unless ``headers`` ask for ``Connection: keep-alive``. A body
     that comes in parts is sent as it comes.
@@ -137,7 +137,7 @@ async def exchange(
             isinstance(event, h11.InformationalResponse) and event.status_code == 101
         ):
             named = {name.decode().lower(): text.decode("latin-1") for name, text in event.headers}
-            return Reply(event.status_code, named, connection, stream, peer)
+            return HttpReply(event.status_code, named, connection, stream, peer)
         if isinstance(event, h11.ConnectionClosed):
             raise Unavailable(f"{peer} closed the connection without an answer")
 

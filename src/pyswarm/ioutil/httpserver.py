@@ -66,7 +66,7 @@ _UPGRADED = (
 _TAKEN_OVER = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\n\r\n"
 """Both heads are as Docker writes them; h11 would frame the bytes that follow."""
 
-_REASONS = {int(one): one.phrase.encode() for one in HTTPStatus}
+_REASONS = {int(status): status.phrase.encode() for status in HTTPStatus}
 
 Headers: TypeAlias = Sequence[tuple[str, str]]
 
@@ -242,28 +242,28 @@ class _Connection:
     def __init__(self, server: HttpServer, stream: Stream) -> None:
         self._server = server
         self._stream = stream
-        self._begin(b"", is_closed=False)
+        self._reset_parser(b"", is_closed=False)
         self._scope = trio.CancelScope()
         self._is_timed = False
         self._idles_until = -math.inf
         self._send_timeout_s = SEND_TIMEOUT_S
-        self._held = 0  # bytes of the body being read, as counted in the server's sum
+        self._reserved_bytes = 0  # bytes of the body being read, as counted in the server's sum
 
     async def run(self) -> None:
         with self._scope:
-            self._take_time(trio.current_time())
+            self._set_idle_deadline(trio.current_time())
             try:
-                while await self._one():
+                while await self._serve_request():
                     pass
             finally:
-                self._release()
+                self._release_body_bytes()
 
-    def _within(self, seconds: float) -> None:
+    def _set_deadline(self, seconds: float) -> None:
         """Close the connection unless the next step is finished within this many seconds."""
         self._scope.deadline = trio.current_time() + seconds
         self._is_timed = True
 
-    def _take_time(self, now: float) -> None:
+    def _set_idle_deadline(self, now: float) -> None:
         """Set the idle deadline. It also covers handlers, none of which takes as long."""
         until = now + IDLE_TIMEOUT_S
         if self._is_timed or not 0 <= until - self._idles_until <= IDLE_SLACK_S:
@@ -272,7 +272,7 @@ class _Connection:
 
     # -- one request
 
-    def _begin(self, ahead: bytes, *, is_closed: bool) -> None:
+    def _reset_parser(self, ahead: bytes, *, is_closed: bool) -> None:
         """Prepare for the next request. Each has its own ``h11.Connection``, which begins with the
         bytes read ahead. So a cached answer can be sent without h11, which need not know that it is
         complete."""
@@ -284,10 +284,10 @@ class _Connection:
         if is_closed:
             self._h11.receive_data(b"")
 
-    async def _one(self) -> bool:
+    async def _serve_request(self) -> bool:
         """Read and answer a request; return whether another one may follow."""
         try:
-            found = await self._request()
+            found = await self._read_request()
         except h11.RemoteProtocolError as problem:
             await self._refuse(problem.error_status_hint, str(problem))
             return False
@@ -300,40 +300,40 @@ class _Connection:
         if head.method == "CONNECT":
             await self._refuse(400, "this is not a proxy")
             return False
-        self._take_time(trio.current_time())
+        self._set_idle_deadline(trio.current_time())
         answer = await self._server.answer(head.method, head.target, head.headers, body)
-        self._release()
+        self._release_body_bytes()
         if self._unread:
             if isinstance(answer, Response) and (start := self._server.kept_head(answer)):
                 self._unread = b""
                 await self._send_whole(start + answer.body)
                 return True
-            self._catch_up()
+            self._parse_deferred_request()
         if isinstance(answer, Response):
             await self._send(answer, has_body=head.method != "HEAD")
         elif answer.head.takes_over:
-            await self._hand_over(answer, head.headers)
+            await self._send_raw_stream(answer, head.headers)
             return False
         elif not await self._send_stream(answer):
             return False
         if self._h11.their_state is not h11.DONE:
             return False
         ahead, is_closed = self._h11.trailing_data
-        self._begin(ahead, is_closed=is_closed)
+        self._reset_parser(ahead, is_closed=is_closed)
         return True
 
-    async def _request(self) -> tuple[RequestHead, bytes] | None:
+    async def _read_request(self) -> tuple[RequestHead, bytes] | None:
         """Return the next request and its body; None at the end of the connection."""
         data = b""
         if not self._is_fed:
             data = await self._stream.receive_some(CHUNK_BYTES)
             repeated = self._server.repeated(data)
             if repeated is not None:
-                self._hold(len(repeated[1]), len(repeated[1]))
+                self._reserve_body_bytes(len(repeated[1]), len(repeated[1]))
                 self._unread = data
                 return repeated
             self._h11.receive_data(data)
-        request = await self._head()
+        request = await self._read_head()
         if request is None:
             return None
         relay = self._server.relay
@@ -341,7 +341,7 @@ class _Connection:
             self._scope.deadline = math.inf
             await relay.join(request, self._h11, self._stream)
             return None
-        body = await self._body()
+        body = await self._read_body()
         headers = {
             name.decode("ascii").lower(): text.decode("latin-1")
             for name, text in request.headers.raw_items()
@@ -351,7 +351,7 @@ class _Connection:
             self._server.remember(data, head)
         return head, body
 
-    def _catch_up(self) -> None:
+    def _parse_deferred_request(self) -> None:
         """Let h11 parse the request after all, since it has to encode an answer that is not
         cached."""
         self._h11.receive_data(self._unread)
@@ -359,7 +359,7 @@ class _Connection:
         while type(self._h11.next_event()) is not h11.EndOfMessage:
             pass
 
-    async def _head(self) -> h11.Request | None:
+    async def _read_head(self) -> h11.Request | None:
         """Return the head of the request; None at the end of the connection."""
         while True:
             event = self._h11.next_event()
@@ -368,10 +368,10 @@ class _Connection:
             if event is not h11.NEED_DATA:
                 return None
             if not self._is_timed:
-                self._within(HEAD_TIMEOUT_S)
+                self._set_deadline(HEAD_TIMEOUT_S)
             await self._receive()
 
-    async def _body(self) -> bytes:
+    async def _read_body(self) -> bytes:
         """Return the whole body of the request."""
         parts: list[bytes] = []
         size, is_waiting = 0, False
@@ -381,29 +381,29 @@ class _Connection:
                 return parts[0] if len(parts) == 1 else b"".join(parts)
             if type(event) is h11.Data:
                 size += len(event.data)
-                self._hold(len(event.data), size)
+                self._reserve_body_bytes(len(event.data), size)
                 parts.append(bytes(event.data))
                 continue
             if not is_waiting:
                 is_waiting = True
-                self._within(BODY_TIMEOUT_S)
+                self._set_deadline(BODY_TIMEOUT_S)
             if self._h11.they_are_waiting_for_100_continue:
                 go_on = h11.InformationalResponse(status_code=100, headers=[])
                 await self._stream.send_all(written(self._h11, go_on))
             await self._receive()
 
-    def _hold(self, count: int, size: int) -> None:
+    def _reserve_body_bytes(self, count: int, size: int) -> None:
         """Count bytes that are held until the request is answered. Raises :class:`TooLarge`."""
         if size > BODY_BYTES_MAX:
             raise TooLarge(413, f"too many bytes in a request body: the limit is {BODY_BYTES_MAX}")
         if self._server.bodies_bytes + count > BODIES_BYTES_MAX:
             raise TooLarge(503, "too many large requests are in progress; try again later")
         self._server.bodies_bytes += count
-        self._held += count
+        self._reserved_bytes += count
 
-    def _release(self) -> None:
-        self._server.bodies_bytes -= self._held
-        self._held = 0
+    def _release_body_bytes(self) -> None:
+        self._server.bodies_bytes -= self._reserved_bytes
+        self._reserved_bytes = 0
 
     async def _receive(self) -> None:
         self._h11.receive_data(await self._stream.receive_some(CHUNK_BYTES))
@@ -423,18 +423,18 @@ class _Connection:
     async def _send_whole(self, data: bytes) -> None:
         now = trio.current_time()
         if len(data) > CHUNK_BYTES:  # the socket accepts less at once
-            self._within(SEND_TIMEOUT_S)
+            self._set_deadline(SEND_TIMEOUT_S)
         if self._server.concurrency.has(id(self), now):
             await trio.lowlevel.checkpoint()  # answers of one round of the loop leave in the next
         await self._stream.send_all(data)
-        self._take_time(trio.current_time() if self._is_timed else now)
+        self._set_idle_deadline(trio.current_time() if self._is_timed else now)
 
     async def _refuse(self, status: int, text: str) -> None:
         """Answer a bad request with an error, before the connection ends."""
         if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             await self._send(failure(status, text), last=True)
             # Closing a socket with unread bytes resets the connection, and the answer is lost.
-            self._within(LINGER_S)
+            self._set_deadline(LINGER_S)
             while await self._stream.receive_some(CHUNK_BYTES):
                 pass
 
@@ -448,10 +448,10 @@ class _Connection:
                 nursery.start_soon(self._watch_client, nursery.cancel_scope)
                 await self._send_items(answer.head, items, is_raw=False)
                 nursery.cancel_scope.cancel()
-        self._take_time(trio.current_time())
+        self._set_idle_deadline(trio.current_time())
         return self._h11.our_state is h11.DONE
 
-    async def _hand_over(self, answer: Streaming, headers: Mapping[str, str]) -> None:
+    async def _send_raw_stream(self, answer: Streaming, headers: Mapping[str, str]) -> None:
         """Send a stream as plain bytes after the head: 101 for a client that asks for an upgrade,
         and 200 for any other."""
         self._scope.deadline = math.inf
@@ -460,7 +460,7 @@ class _Connection:
             head = _UPGRADED if upgrades else _TAKEN_OVER
             await self._send_part(head % answer.head.content_type.encode())
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._watch_listener, answer, nursery.cancel_scope)
+                nursery.start_soon(self._forward_client_input, answer, nursery.cancel_scope)
                 if answer.feed is not None:
                     self._send_timeout_s = math.inf
                 await self._send_items(answer.head, items, is_raw=True)
@@ -502,10 +502,10 @@ class _Connection:
             pass
         scope.cancel()
 
-    async def _watch_listener(self, answer: Streaming, scope: trio.CancelScope) -> None:
+    async def _forward_client_input(self, answer: Streaming, scope: trio.CancelScope) -> None:
         """Pass the client's input to the stream, or discard it; then check that the client is still
         there."""
-        feed = answer.feed or _drop
+        feed = answer.feed or _discard
         try:
             if ahead := self._h11.trailing_data[0]:
                 await feed(ahead)
@@ -521,5 +521,5 @@ class _Connection:
         scope.cancel()
 
 
-async def _drop(data: bytes) -> None:
+async def _discard(data: bytes) -> None:
     """Discard the data."""

@@ -26,7 +26,7 @@ _REMOTE_ADDRESS, _LOCAL_ADDRESS = 1, 2  # they differ on point-to-point links on
 _UP, _LOOPBACK = 1, 8
 
 _READ_BYTES = 1 << 16  # the kernel fills at most half of it at a time
-_PATIENCE_S = 1.0  # a generous timeout: the kernel answers at once
+_TIMEOUT_S = 1.0  # a generous timeout: the kernel answers at once
 
 
 @attrs.frozen
@@ -43,8 +43,12 @@ class Interface:
 
     def usable(self, version: int) -> tuple[str, ...]:
         """Return the addresses of IP ``version`` for other hosts, without link-local ones."""
-        found = [ipaddress.ip_address(one) for one in self.addresses]
-        return tuple(str(one) for one in found if one.version == version and not one.is_link_local)
+        found = [ipaddress.ip_address(address) for address in self.addresses]
+        return tuple(
+            str(address)
+            for address in found
+            if address.version == version and not address.is_link_local
+        )
 
 
 def interfaces() -> tuple[Interface, ...]:
@@ -53,9 +57,9 @@ def interfaces() -> tuple[Interface, ...]:
         return ()
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as kernel:
-            kernel.settimeout(_PATIENCE_S)
-            links = list(_ask(kernel, _GET_LINK, _NEW_LINK, _LINK))
-            addresses = list(_ask(kernel, _GET_ADDRESS, _NEW_ADDRESS, _ADDRESS))
+            kernel.settimeout(_TIMEOUT_S)
+            links = list(_dump(kernel, _GET_LINK, _NEW_LINK, _LINK))
+            addresses = list(_dump(kernel, _GET_ADDRESS, _NEW_ADDRESS, _ADDRESS))
     except OSError:
         return ()
     found: dict[int, list[str]] = {}
@@ -78,24 +82,24 @@ def interfaces() -> tuple[Interface, ...]:
     )
 
 
-def _ask(
-    kernel: socket.socket, question: int, answer: int, form: struct.Struct
+def _dump(
+    kernel: socket.socket, request_type: int, reply_type: int, form: struct.Struct
 ) -> Iterator[tuple[tuple[int, ...], dict[int, bytes]]]:
     """Yield the kernel's entries of one kind: the fields of ``form``, and attributes by type."""
     size = _HEADER.size + form.size
-    kernel.send(_HEADER.pack(size, question, _DUMP, question, 0) + bytes(form.size))
+    kernel.send(_HEADER.pack(size, request_type, _DUMP, request_type, 0) + bytes(form.size))
     while True:
         data = kernel.recv(_READ_BYTES)
         while data:
             length, type, _, sequence, _ = _HEADER.unpack_from(data)
             message, data = data[:length], data[_aligned(length) :]
-            if sequence != question:
+            if sequence != request_type:
                 continue
             if type == _DONE:
                 return
             if type == _ERROR:
                 raise OSError("the kernel does not list its network interfaces")
-            if type == answer:
+            if type == reply_type:
                 yield form.unpack_from(message, _HEADER.size), _attributes(message[size:])
 
 

@@ -35,11 +35,11 @@ TCP_PORT = 2375
 TLS_PORT = 2376
 BACKLOG = 128
 CHUNK_BYTES = 64 * 1024
-FULL_PAUSE_S = 0.1  # the pause before the next accept, when file descriptors or memory run out
+ACCEPT_PAUSE_S = 0.1  # the pause before the next accept, when file descriptors or memory run out
 
 
 @attrs.frozen
-class Address:
+class ListenAddress:
     """The ``path`` of a unix socket, or ``host`` and ``port``."""
 
     path: str = ""
@@ -53,7 +53,7 @@ class Address:
         return f"tcp://{host}:{self.port}"
 
 
-def parse_address(text: str, *, tls: bool = False) -> Address:
+def parse_address(text: str, *, tls: bool = False) -> ListenAddress:
     """Parse ``unix:///path.sock`` or ``tcp://127.0.0.1:2375``.
 
     Raises ``InvalidArgument``, also for TCP addresses that other hosts can reach, unless ``tls``
@@ -61,7 +61,7 @@ def parse_address(text: str, *, tls: bool = False) -> Address:
     """
     scheme, _, rest = trimmed(text).partition("://")
     if scheme == "unix" and rest.startswith("/"):
-        return Address(path=rest)
+        return ListenAddress(path=rest)
     if scheme != "tcp":
         raise InvalidArgument(
             f"cannot listen at {text!r}", hint="unix:///path.sock or tcp://127.0.0.1:2375"
@@ -87,7 +87,7 @@ def parse_address(text: str, *, tls: bool = False) -> Address:
         ) from None
     if port is None:
         port = TLS_PORT if tls else TCP_PORT
-    return Address(host=host, port=port)
+    return ListenAddress(host=host, port=port)
 
 
 def _is_loopback(host: str) -> bool:
@@ -183,7 +183,7 @@ class SocketStream:
 
 
 @asynccontextmanager
-async def listening(addresses: Sequence[Address]) -> AsyncIterator[list[socket.socket]]:
+async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[socket.socket]]:
     """Listen for the duration of the block, then remove the unix sockets.
 
     Raises ``AlreadyExists`` if another process listens there, ``Unavailable`` without permission.
@@ -205,7 +205,7 @@ async def listening(addresses: Sequence[Address]) -> AsyncIterator[list[socket.s
         yield sockets
 
 
-def _open(address: Address) -> socket.socket:
+def _open(address: ListenAddress) -> socket.socket:
     if address.path:
         return _open_unix(address.path)
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
@@ -268,7 +268,7 @@ async def accept_all(
 ) -> None:
     """Run a task for each connection, within the capacity of ``limit``."""
 
-    async def one(stream: SocketStream, holder: object) -> None:
+    async def serve_connection(stream: SocketStream, holder: object) -> None:
         try:
             await serve(stream)
         finally:
@@ -284,6 +284,6 @@ async def accept_all(
             except OSError as problem:
                 limit.release_on_behalf_of(holder)
                 if problem.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
-                    await trio.sleep(FULL_PAUSE_S)
+                    await trio.sleep(ACCEPT_PAUSE_S)
                 continue
-            nursery.start_soon(one, SocketStream(connected), holder)
+            nursery.start_soon(serve_connection, SocketStream(connected), holder)

@@ -19,7 +19,7 @@ if sys.platform != "win32":
 OPEN_MAX = 10_240  # macOS allows this many where its hard limit is "unlimited", see setrlimit(2)
 
 
-class _Raise:
+class _LimitState:
     """The state of the limit, which all nodes of the process share."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class _Raise:
         self.original = self.raised = None
 
 
-_state = _Raise()
+_state = _LimitState()
 
 
 def raise_limit() -> int:
@@ -75,7 +75,7 @@ def restore_limit(pid: int) -> None:
 def _restore_in_child() -> None:
     global _state
     _state.undo()
-    _state = _Raise()  # another thread may have held the lock
+    _state = _LimitState()  # another thread may have held the lock
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork

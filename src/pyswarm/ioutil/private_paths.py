@@ -30,7 +30,7 @@ def private(path: str | os.PathLike[str]) -> Iterator[None]:
 
 
 @contextmanager
-def expecting() -> Iterator[None]:
+def opening_sockets() -> Iterator[None]:
     """Delay the start of tasks while sockets are opened: only what exists can be hidden."""
     _expected.append(token := object())
     try:
@@ -40,7 +40,7 @@ def expecting() -> Iterator[None]:
 
 
 async def wait_complete() -> None:
-    """Wait until no :func:`expecting` block is open, in any thread."""
+    """Wait until no :func:`opening_sockets` block is open, in any thread."""
     while _expected:  # noqa: ASYNC110
         await trio.sleep(WAIT_S)
 

@@ -21,7 +21,7 @@ else:
     from pyswarm.ioutil import psutil_table as _table
 
 children_of: Callable[[int], list[int]] = _table.children_of
-below: Callable[[int], list[int]] = _table.below
+descendants: Callable[[int], list[int]] = _table.descendants
 is_alive: Callable[[int], bool] = _table.is_alive
 listening: Callable[..., list[tuple[str, int]]] = _table.listening
 usage_below: Callable[[int], Usage] = _table.usage_below
@@ -31,7 +31,7 @@ host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
 def kill_rest(session: int, mark: str) -> None:
     """Kill every process of a session but its leader, and each with ``mark`` (``NAME=value``) in
     its environment, until none is left."""
-    while pids := _table.belonging(session, mark):
+    while pids := _table.task_processes(session, mark):
         for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)

@@ -27,7 +27,7 @@ def children_of(pid: int) -> list[int]:
     return found
 
 
-def below(pid: int) -> list[int]:
+def descendants(pid: int) -> list[int]:
     """Return all descendants of a process, nearest first."""
     found = children_of(pid)
     for process in found:
@@ -41,7 +41,7 @@ def is_alive(pid: int) -> bool:
     return bool(words) and words[0] not in _ENDED
 
 
-def belonging(session: int, mark: str) -> list[int]:
+def task_processes(session: int, mark: str) -> list[int]:
     """Return the running processes of a session but its leader, and those with ``mark`` in their
     environment."""
     pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
@@ -82,7 +82,7 @@ def host_cpu_seconds() -> float:
 def usage_below(pid: int) -> Usage:
     """Return CPU time (of ended children too), resident memory and number of the descendants."""
     ticks = pages = count = 0
-    for process in below(pid):
+    for process in descendants(pid):
         if words := _stat(process):
             ticks += sum(map(int, words[11:15]))
             pages += int(words[21])
@@ -102,7 +102,7 @@ def listening(
             continue
         with suppress(OSError):  # the kernel answers only for the caller's network namespace
             if ports and os.path.samefile(f"/proc/{pid}/ns/net", "/proc/thread-self/ns/net"):
-                known = [one for port in ports for one in listeners_at(protocol, port)]
+                known = [listener for port in ports for listener in listeners_at(protocol, port)]
                 found |= {(host, port): None for host, port, id in known if str(id) in inodes}
                 continue
         for table in (protocol, f"{protocol}6"):

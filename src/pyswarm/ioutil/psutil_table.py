@@ -17,12 +17,12 @@ from pyswarm.agent.executor import Usage
 
 def children_of(pid: int) -> list[int]:
     """Return the direct children of a process."""
-    return [one.pid for one in _children(pid, recursive=False)]
+    return [child.pid for child in _children(pid, recursive=False)]
 
 
-def below(pid: int) -> list[int]:
+def descendants(pid: int) -> list[int]:
     """Return all descendants of a process."""
-    return [one.pid for one in _children(pid, recursive=True)]
+    return [child.pid for child in _children(pid, recursive=True)]
 
 
 def _children(pid: int, *, recursive: bool) -> list[psutil.Process]:
@@ -40,7 +40,7 @@ def is_alive(pid: int) -> bool:
         return False
 
 
-def belonging(session: int, mark: str) -> list[int]:
+def task_processes(session: int, mark: str) -> list[int]:
     """Return the running processes of a session but its leader, and those with ``mark`` in their
     environment."""
     name, _, value = mark.partition("=")
@@ -80,8 +80,10 @@ def listening(
     found: dict[tuple[str, int], None] = {}
     for pid in pids:
         with suppress(psutil.Error):  # the list of all sockets of the host would need root
-            for one in psutil.Process(pid).net_connections("tcp" if protocol == "tcp" else "udp"):
-                waits = one.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
-                if waits and one.laddr and not one.raddr:
-                    found[one.laddr.ip, one.laddr.port] = None
+            for connection in psutil.Process(pid).net_connections(
+                "tcp" if protocol == "tcp" else "udp"
+            ):
+                waits = connection.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
+                if waits and connection.laddr and not connection.raddr:
+                    found[connection.laddr.ip, connection.laddr.port] = None
     return list(found)

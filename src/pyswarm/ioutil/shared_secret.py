@@ -39,18 +39,18 @@ CONTROL_PROTOCOL = "pyswarm-control"
 def derive_keys(secret: str | Sequence[str]) -> tuple[bytes, ...]:
     """Return the key of each secret. Raises ``InvalidArgument``, which never shows a secret."""
     given = [secret] if isinstance(secret, str) else secret
-    if not isinstance(given, Sequence) or not all(isinstance(one, str) for one in given):
+    if not isinstance(given, Sequence) or not all(isinstance(text, str) for text in given):
         raise InvalidArgument("the secret must be a string or a list of strings", hint=NEW_SECRET)
     if not 1 <= len(given) <= SECRETS_MAX:
         raise InvalidArgument(f"expected 1 to {SECRETS_MAX} secrets, not {len(given)}")
     # A secret that was read from a file may have a byte order mark and a line end.
-    cleaned = [one.removeprefix("\ufeff").strip() for one in given]
+    cleaned = [text.removeprefix("\ufeff").strip() for text in given]
     if (shortest := min(map(len, cleaned))) < SECRET_CHARACTERS_MIN:
         raise InvalidArgument(
             f"the secret has {shortest} characters, but needs at least {SECRET_CHARACTERS_MIN}",
             hint=NEW_SECRET,
         )
-    return tuple(_hkdf(one.encode(errors="surrogatepass")) for one in cleaned)
+    return tuple(_hkdf(text.encode(errors="surrogatepass")) for text in cleaned)
 
 
 def _hkdf(secret: bytes) -> bytes:
@@ -82,7 +82,7 @@ def proven_key(
     return None
 
 
-def blind_context() -> ssl.SSLContext:
+def unverified_context() -> ssl.SSLContext:
     """Return a client context that verifies no certificate. The caller must authenticate the peer
     in another way: by a proof, or by the digest in a join token."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

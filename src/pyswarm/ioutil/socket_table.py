@@ -31,14 +31,14 @@ def listeners(protocol: str, address: str = "") -> list[tuple[str, int]]:
         # A match jumps to the end of the program, and a mismatch beyond it. -1 is any port.
         program = struct.pack("BBHBBxxi", INET_DIAG_BC_S_COND, 16, 20, socket.AF_INET, 32, -1)
         body += struct.pack("HH", 20, INET_DIAG_REQ_BYTECODE) + program + socket.inet_aton(address)
-    return [(host, port) for host, port, _ in _ask(body)]
+    return [(host, port) for host, port, _ in _query(body)]
 
 
 def listeners_at(protocol: str, port: int) -> list[tuple[str, int, int]]:
     """Return the address, port and inode of each IPv4 or IPv6 socket that listens at ``port``.
     Raises ``OSError`` if the kernel does not support the query."""
     families = (socket.AF_INET, socket.AF_INET6)
-    return [one for family in families for one in _ask(_request(family, protocol, port))]
+    return [sock for family in families for sock in _query(_request(family, protocol, port))]
 
 
 def _request(family: int, protocol: str, port: int) -> bytes:
@@ -47,7 +47,7 @@ def _request(family: int, protocol: str, port: int) -> bytes:
     return struct.pack("BBxxIH46x", family, number, 1 << state, socket.htons(port))
 
 
-def _ask(body: bytes) -> list[tuple[str, int, int]]:
+def _query(body: bytes) -> list[tuple[str, int, int]]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
         kernel.setblocking(True)
         header = HEADER.pack(HEADER.size + len(body), SOCK_DIAG_BY_FAMILY, REQUEST_DUMP, 0, 0)

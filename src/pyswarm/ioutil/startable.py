@@ -21,7 +21,7 @@ import trio
 
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing
+from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing_error
 from pyswarm.ioutil.loops import (
     STOPPED,
     Interrupter,
@@ -159,7 +159,7 @@ class HostedBlock(Generic[T_co]):
             return cause is not None and self._has_suppressed
         if cause is not None and _leaf_ids(failure) == _leaf_ids(cause):
             return False  # nurseries may have wrapped it, but the caller expects the original
-        if prevailing(cause, failure) is cause:
+        if prevailing_error(cause, failure) is cause:
             return False
         raise failure
 

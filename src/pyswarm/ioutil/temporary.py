@@ -33,7 +33,7 @@ PREFIX = "pyswarm-tasks-"
 MEMORY_PLACE = Path("/dev/shm")
 
 
-class Lock:
+class FileLock:
     """A lock on a directory, or on a file that is created if ``is_file`` is set.
 
     Raises ``BlockingIOError`` if another process holds it, unless both locks are shared.
@@ -77,7 +77,7 @@ class TemporaryDirectory:
         self._place = place
         self.path: Path | None = place / name if name else None
         """Where the directory was created last. It may have been removed since."""
-        self._lock: Lock | None = None
+        self._lock: FileLock | None = None
         self._held = ExitStack()
         self._creating = threading.Lock()
 
@@ -104,15 +104,15 @@ class TemporaryDirectory:
         self.path = None
 
     def _create(self) -> None:
-        path = self._former() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._place))
+        path = self._former_path() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._place))
         self.path = None
         os.chmod(path, 0o711)
-        lock = Lock(path, is_shared=self._is_shared)
+        lock = FileLock(path, is_shared=self._is_shared)
         self._held.callback(lock.close)
-        self._held.callback(Lock(path / "lock", is_file=True, is_shared=self._is_shared).close)
+        self._held.callback(FileLock(path / "lock", is_file=True, is_shared=self._is_shared).close)
         self.path, self._lock = path, lock
 
-    def _former(self) -> Path | None:
+    def _former_path(self) -> Path | None:
         """Return the former path, which tasks know, unless another user has taken it."""
         if self.path is None:
             return None
@@ -161,8 +161,8 @@ def sweep(place: Path) -> None:
 def _remove_if_unlocked(path: Path) -> None:
     with suppress(OSError), ExitStack() as held:
         if _is_own_directory(path):
-            held.callback(Lock(path).close)
-            held.callback(Lock(path / "lock", is_file=True).close)
+            held.callback(FileLock(path).close)
+            held.callback(FileLock(path / "lock", is_file=True).close)
             remove_tree(path)
 
 

@@ -45,7 +45,7 @@ class _Call(Generic[T]):
         return self.result[0]
 
 
-class OwnThread:
+class DedicatedThread:
     """A thread that starts with its first call and ends with :meth:`stop`."""
 
     def __init__(self, name: str) -> None:
@@ -62,32 +62,34 @@ class OwnThread:
 
     async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run ``function`` in the thread; return its result. Cancellation does not interrupt it."""
-        call = self._begin(lambda: function(*args, **kwargs))
+        call = self._submit(lambda: function(*args, **kwargs))
         with trio.CancelScope(shield=True):
             await call.done.wait()
         return call.answer()
 
-    async def run_or_leave(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_abandonable(
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Do the same, but abandon the call on cancellation and drop its result."""
-        call = self._begin(lambda: function(*args, **kwargs))
+        call = self._submit(lambda: function(*args, **kwargs))
         await call.done.wait()
         return call.answer()
 
     def stop(self) -> None:
         """End the thread after its pending calls. This blocks, so await them before."""
         thread = self._thread
-        self.leave()
+        self.stop_nowait()
         if thread is not None:
             thread.join()
 
-    def leave(self) -> None:
+    def stop_nowait(self) -> None:
         """End the thread after its pending calls, without waiting."""
         self._stopped = True
         if self._thread is not None:
             self._calls.put(None)
             self._thread = None
 
-    def _begin(self, function: Callable[[], T]) -> _Call[T]:
+    def _submit(self, function: Callable[[], T]) -> _Call[T]:
         assert not self._stopped, "the thread was stopped"
         if self._thread is None:
             self._thread = threading.Thread(target=self._main, name=self._name, daemon=True)

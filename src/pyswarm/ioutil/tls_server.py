@@ -142,12 +142,12 @@ class TlsAcceptor:
         """Pass the connection to ``serve`` if its handshake succeeds, and close it afterwards."""
         try:
             with stream.into_tls(self._context) as channel:
-                await self._shake_hands(channel)
+                await self._handshake(channel)
                 await serve(TlsStream(channel))
         except (OSError, ValueError, trio.TooSlowError) as problem:
             logger.debug("a TLS connection failed: %r", problem)
 
-    async def _shake_hands(self, channel: Channel) -> None:
+    async def _handshake(self, channel: Channel) -> None:
         """Raises ``OSError``, and ``TooSlowError`` if the handshake is dropped."""
         if len(self._handshakes) >= self._handshakes_max:
             oldest = next(iter(self._handshakes))

@@ -79,14 +79,14 @@ class VirtualClock(trio.abc.Clock):
         self._outer_deadlines: dict[trio.CancelScope, float] = {}
         self._threads = trio.to_thread.current_default_thread_limiter()
         self._queue: list[tuple[float, int, Callable[[], object]]] = []
-        self._tie = count()
+        self._sequence = count()
         self._idle = Wakeup()
         self._body = trio.CancelScope()
         self._failure: Exception | None = None
 
     def call_at(self, when: float, callback: Callable[[], object]) -> None:
         """Call ``callback`` at the time ``when``. Callbacks for one time keep their order."""
-        heapq.heappush(self._queue, (when, next(self._tie), callback))
+        heapq.heappush(self._queue, (when, next(self._sequence), callback))
 
     def fail(self, error: Exception) -> None:
         """Cancel the block, which then raises ``error``. The first error counts.

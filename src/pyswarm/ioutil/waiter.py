@@ -104,8 +104,8 @@ class IdleHook(trio.abc.Instrument):
         self._waits = waits
         self._wake = wake
         self._rounds = 0  # without sleep, while something waits
-        self._soon = trio.lowlevel.current_trio_token().run_sync_soon
-        self._jumps = hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
+        self._run_soon = trio.lowlevel.current_trio_token().run_sync_soon
+        self._clock_autojumps = hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
 
     def before_io_wait(self, timeout: float) -> None:
         """See ``trio.abc.Instrument``. Where virtual time jumps, the loop never sleeps."""
@@ -113,9 +113,9 @@ class IdleHook(trio.abc.Instrument):
             self._rounds = 0
             return
         self._rounds += 1
-        if timeout or self._rounds == ROUNDS_MAX or (self._jumps and not self._is_busy()):
+        if timeout or self._rounds == ROUNDS_MAX or (self._clock_autojumps and not self._is_busy()):
             self._rounds = 0
-            self._soon(self._wake, idempotent=True)
+            self._run_soon(self._wake, idempotent=True)
 
     def _is_busy(self) -> bool:
         return trio.lowlevel.current_statistics().tasks_runnable > 0

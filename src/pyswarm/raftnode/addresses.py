@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from logging import Logger, getLogger
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.addresses import is_here
+from pyswarm.ioutil.addresses import is_local_address
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
 from pyswarm.raft.configuration import Configuration
 
@@ -50,7 +50,7 @@ def is_remote(address: str) -> bool:
         ip_address(host)
     except ValueError:
         return False
-    return not is_here(address)
+    return not is_local_address(address)
 
 
 def check_change(change: MembershipChange, configuration: Configuration) -> None:
@@ -124,7 +124,7 @@ class MemberAddresses:
         listed = self.address_of(id, configuration) or listens
         given = self.alternative(id, listed)
         port = listens.rpartition(":")[2]
-        if given is None or (listed.rpartition(":")[2] == port and is_here(listed)):
+        if given is None or (listed.rpartition(":")[2] == port and is_local_address(listed)):
             return listed
         return given
 

@@ -73,9 +73,9 @@ def _convert_arguments(
         hint = parameter.annotation
         try:
             if parameter.kind is parameter.VAR_POSITIONAL:
-                bound.arguments[name] = [convert(one, hint) for one in given]
+                bound.arguments[name] = [convert(item, hint) for item in given]
             elif parameter.kind is parameter.VAR_KEYWORD:
-                bound.arguments[name] = {key: convert(one, hint) for key, one in given.items()}
+                bound.arguments[name] = {key: convert(item, hint) for key, item in given.items()}
             else:
                 bound.arguments[name] = convert(given, hint)
         except ConversionError as error:

@@ -81,7 +81,9 @@ class Location:
         if not isinstance(self.network, NodeNetwork):
             return
         listen = self.network.listen
-        is_implied = addresses.is_here(self.addr) if listen.is_any else self.addr == str(listen)
+        is_implied = (
+            addresses.is_local_address(self.addr) if listen.is_any else self.addr == str(listen)
+        )
         saved = {
             "node": self.addr,
             "listen": str(listen),
@@ -120,10 +122,10 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
     address.
     """
     saved = json.loads(disk.directory.state.load(ADDRESSES) or b"{}")
-    if saved.get("node") != record.addr or not addresses.is_here(saved["listen"]):
+    if saved.get("node") != record.addr or not addresses.is_local_address(saved["listen"]):
         return FormerAddresses()
     data_path = saved["data_path"]
-    has_data_path = data_path is not None and addresses.is_here(data_path)
+    has_data_path = data_path is not None and addresses.is_local_address(data_path)
     return FormerAddresses(
         saved["listen"], saved["advertise"], data_path if has_data_path else None
     )
@@ -178,7 +180,7 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
     A worker takes the host's new address; a manager keeps the one in its log (it may be behind a
     NAT), and the error says what to do if that is wrong.
     """
-    if not isinstance(network, TlsNetwork) or addresses.is_here(record.addr):
+    if not isinstance(network, TlsNetwork) or addresses.is_local_address(record.addr):
         return record.addr
     if listen is not None and not addresses.listen_address(listen).is_any:
         return record.addr  # the listening address determines it

@@ -20,7 +20,7 @@ import trio
 from pyswarm.agent import LogLine, TaskGone
 from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, from_wire
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.tls import wire
 
@@ -196,7 +196,7 @@ class LogBroker(Broker):
                 except SwarmError as problem:
                     batches.error = problem
 
-        async with beside(pump):
+        async with run_alongside(pump):
             yield batches
 
     # -- fetching

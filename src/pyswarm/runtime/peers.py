@@ -10,9 +10,9 @@ import trio
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.ioutil.addresses import (
-    Address,
-    is_here,
+    HostPort,
     is_ip,
+    is_local_address,
     is_loopback,
     peer_address,
     source_host,
@@ -34,9 +34,9 @@ EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 class PeerList:
     """The validated arguments that identify the peers. Use :meth:`parse` to create them."""
 
-    entries: tuple[Address, ...]
+    entries: tuple[HostPort, ...]
     managers: int
-    listen: Address
+    listen: HostPort
     keys: tuple[bytes, ...] = attrs.field(repr=False)
 
     @classmethod
@@ -45,7 +45,7 @@ class PeerList:
         peers: str | Sequence[str],
         managers: int | None,
         secret: str | Sequence[str],
-        listen: Address,
+        listen: HostPort,
     ) -> PeerList:
         """Check the arguments. A peer's default port is that of ``listen``. Raises
         ``InvalidArgument``."""
@@ -76,11 +76,11 @@ class PeerList:
     async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
         """Return the peers' current addresses, and the names that could not be resolved."""
         addrs: list[str] = []
-        named: list[Address] = []
+        named: list[HostPort] = []
         family = socket.AF_INET6 if ":" in self.listen.host else socket.AF_INET
         unresolved: dict[str, NoAnswer] = {}
 
-        async def resolve(entry: Address) -> None:
+        async def resolve(entry: HostPort) -> None:
             try:
                 with trio.fail_after(RESOLVE_S):
                     found = await trio.socket.getaddrinfo(
@@ -89,7 +89,7 @@ class PeerList:
             except (OSError, trio.TooSlowError):
                 unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
             else:
-                named.extend(Address(str(one[4][0]), entry.port) for one in found)
+                named.extend(HostPort(str(one[4][0]), entry.port) for one in found)
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:
@@ -101,7 +101,7 @@ class PeerList:
         own_host = self.own_host([*addrs, *map(str, named)])
         for address in named:
             host = own_host if own_host is not None and is_loopback(address) else address.host
-            addrs.append(str(Address(host, address.port)))
+            addrs.append(str(HostPort(host, address.port)))
         return addrs, unresolved
 
     def own_host(self, addrs: Iterable[str]) -> str | None:
@@ -118,7 +118,7 @@ class PeerList:
         """Return whether this replica is the one that listens at ``addr``."""
         if not self.listen.is_any:
             return addr == str(self.listen)
-        return split(addr).port == self.listen.port and is_here(addr)
+        return split(addr).port == self.listen.port and is_local_address(addr)
 
     def has_host(self, name: str) -> bool:
         """Return whether an entry names this host, as ``web-0.app`` does the host ``web-0``."""
@@ -147,7 +147,7 @@ class PeerList:
         return answers
 
 
-def _parse_entry(text: object, default_port: int) -> Address:
+def _parse_entry(text: object, default_port: int) -> HostPort:
     if isinstance(text, str) and (address := peer_address(text, default_port)) is not None:
         return address
     raise InvalidArgument(f"{shown(text)} is not the address of a peer", hint=EXAMPLE)

@@ -89,7 +89,7 @@ if TYPE_CHECKING:
     )
     from pyswarm.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
     from pyswarm.sdk.backends.local import constructors as constructors
-    from pyswarm.sdk.backends.local.forming import Replica as Replica
+    from pyswarm.sdk.backends.local.forming import ReplicaStartup as ReplicaStartup
     from pyswarm.sdk.backends.local.member import Member as Member
     from pyswarm.sdk.backends.local.startup import (
         Wait as Wait,
@@ -185,7 +185,7 @@ else:
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",
             "pyswarm.sdk.backends.child.supervisor": "ProcessSupervisor",
             "pyswarm.sdk.backends.local": "constructors",
-            "pyswarm.sdk.backends.local.forming": "Replica",
+            "pyswarm.sdk.backends.local.forming": "ReplicaStartup",
             "pyswarm.sdk.backends.local.member": "Member",
             "pyswarm.sdk.backends.local.startup": """
                 Wait at_once entered running until_joined until_ready

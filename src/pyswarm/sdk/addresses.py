@@ -31,7 +31,7 @@ async def address(
     has_network = own is None or own.mesh.has_tunnels
     here = own if task.node_id == member.node_id else None
     published = _direct_port(member.store, task, port, protocol)
-    is_direct = any(one.published_port == published for one in task.port_status)
+    is_direct = any(port.published_port == published for port in task.port_status)
     node = member.store.node(task.node_id)
     if published and has_network and node is not None:
         return split(node.addr).host, published
@@ -56,8 +56,12 @@ def _direct_port(store: Store, task: Task, port: int, protocol: str) -> int:
     """Return a port of the task's node that leads to this task and no other; 0 if there is none."""
     service = store.service(task.service_id)
     is_alone = service is not None and service.spec.mode == Replicated(1)
-    for one in (*task.port_status, *(task.endpoint.ports if task.endpoint else ())):
-        is_wanted = one.target_port == port and str(one.protocol) == protocol
-        if is_wanted and one.published_port and (is_alone or one.publish_mode is PublishMode.HOST):
-            return one.published_port
+    for config in (*task.port_status, *(task.endpoint.ports if task.endpoint else ())):
+        is_wanted = config.target_port == port and str(config.protocol) == protocol
+        if (
+            is_wanted
+            and config.published_port
+            and (is_alone or config.publish_mode is PublishMode.HOST)
+        ):
+            return config.published_port
     return 0

@@ -41,7 +41,7 @@ _HANDLES: dict[str, Callable[[Backend, Any], object]] = {
 
 
 @attrs.frozen
-class Watch:
+class ControllerWatch:
     """One entry of ``watches``."""
 
     backend: Backend
@@ -61,7 +61,7 @@ class Watch:
                 mirror.apply(update)
             task_status.started()
             while (updates := await source.take()) is not None:
-                if changed := [one for update in updates for one in _changed(mirror, update)]:
+                if changed := [obj for update in updates for obj in _changed(mirror, update)]:
                     trigger(await self._select(changed))
 
     async def _select(self, changed: list[Any]) -> Names:
@@ -100,7 +100,7 @@ def _checked_names(names: Iterable[str]) -> list[str]:
     return found
 
 
-def parse_watches(cluster: Cluster, watches: Watches | None) -> list[Watch]:
+def parse_watches(cluster: Cluster, watches: Watches | None) -> list[ControllerWatch]:
     """Return the entries of a controller's ``watches``. Raises ``InvalidArgument``."""
     if not isinstance(watches, Mapping | None):
         raise InvalidArgument(
@@ -110,7 +110,7 @@ def parse_watches(cluster: Cluster, watches: Watches | None) -> list[Watch]:
     return [_parse(cluster, key, selector) for key, selector in (watches or {}).items()]
 
 
-def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> Watch:
+def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> ControllerWatch:
     backend = cluster._backend
     if selector is not None and not callable(selector):
         raise InvalidArgument(
@@ -119,10 +119,10 @@ def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> Watch:
         )
     objects = cluster.objects(key) if isinstance(key, type) else to_async(key)
     if isinstance(objects, Objects):
-        return Watch(backend, objects.kind, False, objects._wrap, selector)
+        return ControllerWatch(backend, objects.kind, False, objects._wrap, selector)
     if key not in _HANDLES:
         raise InvalidArgument(
             f"a controller cannot watch {shown(key)}",
             hint='use "node", "service", a class of objects, or a cluster.objects(...) collection',
         )
-    return Watch(backend, key, True, partial(_HANDLES[key], backend), selector)
+    return ControllerWatch(backend, key, True, partial(_HANDLES[key], backend), selector)

@@ -27,7 +27,7 @@ from pyswarm.errors import (
     exception_text,
 )
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import beside, plain_errors
+from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.model import Resource, replace
@@ -37,8 +37,8 @@ from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core
 from pyswarm.sdk.callbacks import Callback
 from pyswarm.sdk.controller_watches import (
+    ControllerWatch,
     Names,
-    Watch,
     Watches as Watches,
     parse_watches as parse_watches,
 )
@@ -110,7 +110,7 @@ class ControllerOptions(Generic[S]):
     finalize: Callable[..., object] | None
     concurrency: int
     timeout: float = attrs.field(converter=_timeout_seconds)
-    watches: Sequence[Watch]
+    watches: Sequence[ControllerWatch]
 
     @property
     def lock(self) -> str:
@@ -267,15 +267,15 @@ class _ActiveController(Generic[S]):
         with closing(ObjectUpdates(self._backend, kind, owned=True)) as stream:
             while (updates := await stream.take()) is not None:
                 now = trio.current_time()
-                for verb, content in updates:
-                    before = objects.get(content.id) if verb == "put" else None
-                    for action, resource in self._mirror.apply((verb, content)):
+                for update_kind, content in updates:
+                    before = objects.get(content.id) if update_kind == "put" else None
+                    for action, resource in self._mirror.apply((update_kind, content)):
                         self._apply_change(action, before, resource, now)
-                    if verb == "source":
+                    if update_kind == "source":
                         source = content
-                    elif verb == "owned" and content in objects:
+                    elif update_kind == "owned" and content in objects:
                         self.queue.related_changed(content, source, now)
-                    elif verb == "list":  # the objects are listed again after missed changes
+                    elif update_kind == "list":  # the objects are listed again after missed changes
                         for id in objects:
                             self.queue.related_changed(id, "gap", now)
                 self._has_work.set()
@@ -482,7 +482,7 @@ async def controller(
 ) -> AsyncIterator[Controller]:
     """Stand by as the controller of a kind during this block, and run it when elected."""
     candidate, registered = Controller(cluster, control, ttl), trio.Event()
-    async with beside(partial(candidate._register_and_serve, registered)):
+    async with run_alongside(partial(candidate._register_and_serve, registered)):
         # The finalizer must be registered before any removal in the block. Without a leader, the
         # registration continues in the background, and a removal makes up for it.
         with trio.move_on_after(FINALIZER_WAIT_S):

@@ -61,7 +61,12 @@ def _has_changed(
 
 
 def _running(outcomes: Outcomes) -> set[str]:
-    return {task.id for one in outcomes if isinstance(one, core.Converged) for task in one.tasks}
+    return {
+        task.id
+        for outcome in outcomes
+        if isinstance(outcome, core.Converged)
+        for task in outcome.tasks
+    }
 
 
 class Converging(Protocol):

@@ -77,7 +77,7 @@ async def read_stack(
             )
         compose.check_stack(files, core.stack_rules.RULES)
         return files
-    paths = [os.fspath(one) for one in ([files] if isinstance(files, ONE_FILE) else files)]
+    paths = [os.fspath(path) for path in ([files] if isinstance(files, ONE_FILE) else files)]
     variables = dict(os.environ if env is None else env)
     return await trio.to_thread.run_sync(_load, name, paths, variables, dialect, profiles)
 
@@ -180,7 +180,9 @@ async def draft_deployment(
     if stack.docker_services:
         stack = await member.read(partial(_keep_docker_deployed_services, stack, chosen))
     warnings = [*stack.warnings, *_start_order_warnings(member, stack)]
-    warnings += [text for one in stack.networks.values() for text in member.ignored_settings(one)]
+    warnings += [
+        text for network in stack.networks.values() for text in member.ignored_settings(network)
+    ]
 
     def read_current(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
         _check_external(view, stack)
@@ -266,12 +268,14 @@ def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> 
 
 
 def _check_external(view: Reader, stack: Stack) -> None:
-    for one in stack.external:
+    for external in stack.external:
         try:
-            find(view, one.kind, one.name)
+            find(view, external.kind, external.name)
         except NotFound:
-            hint = f"create it first: the file calls this {one.kind} external"
-            refused = one.place.refuse(f"{one.kind} {one.name} is not in the swarm", hint)
+            hint = f"create it first: the file calls this {external.kind} external"
+            refused = external.place.refuse(
+                f"{external.kind} {external.name} is not in the swarm", hint
+            )
             raise NotFound(refused.message, hint=hint, details=refused.details) from None
 
 
@@ -308,9 +312,9 @@ async def _choose_version(
     """Return the latest version with the same payload, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
     present = await member.read(lambda view: versions(view, kind, spec.name, taken))
-    for one in present:
-        if await _is_same(member, one, spec, payload):
-            return ChosenVersion(one.spec.name)
+    for secret in present:
+        if await _is_same(member, secret, spec, payload):
+            return ChosenVersion(secret.spec.name)
     if (
         is_preview
         and kind == "secret"
@@ -340,8 +344,8 @@ async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
     if not isinstance(member, ComparesSecrets):
         return
     for name, payload in stack.secret_data.items():
-        for one in await member.read(partial(_secret_versions, name, [*stack.secrets])):
-            if await member.has_payload(one, payload) or await member.compare(one, payload):
+        for secret in await member.read(partial(_secret_versions, name, [*stack.secrets])):
+            if await member.has_payload(secret, payload) or await member.compare(secret, payload):
                 break
 
 
@@ -364,7 +368,7 @@ def _is_incomparable(member: StoreBackend, present: Sequence[Any]) -> bool:
     """Return whether a secret has versions, none of which can be compared without a write."""
     if not present or not isinstance(member, ComparesSecrets):
         return False
-    return not any(member.is_known(one) for one in present)
+    return not any(member.is_known(secret) for secret in present)
 
 
 def _secret_versions(name: str, taken: Sequence[str], view: Reader) -> list[Any]:

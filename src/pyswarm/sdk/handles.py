@@ -138,7 +138,7 @@ class Handles(list[H]):
     """A list of handles, which a notebook shows as a table."""
 
     def _repr_html_(self) -> str:
-        rows = [one._cells() for one in self]
+        rows = [obj._cells() for obj in self]
         return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
 
 

@@ -30,7 +30,9 @@ async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]
     found: list[str] = []
 
     async def put(lines: core.Lines) -> None:
-        found.extend(truncated(one.data.decode(errors="replace"), LINE_CHARACTERS) for one in lines)
+        found.extend(
+            truncated(line.data.decode(errors="replace"), LINE_CHARACTERS) for line in lines
+        )
 
     node = member.store.node(task.node_id)
     if node is not None and node.state is not NodeState.DOWN:
@@ -50,8 +52,8 @@ async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -
     last = TaskState.RUNNING if explanation.note else TaskState.STARTING
     if task is not None and service is not None and task.state <= last:
         slot = core.tasks_of_slot(store, service, task.slot, task.node_id)
-        ended = [one for one in slot if one.state > TaskState.RUNNING]
-        task = max(ended, key=lambda one: one.created_at, default=None)
+        ended = [task for task in slot if task.state > TaskState.RUNNING]
+        task = max(ended, key=lambda task: task.created_at, default=None)
     lines = await last_lines(member, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation
 
@@ -60,10 +62,10 @@ async def outcomes_with_last_lines(member: StoreBackend, outcomes: Outcomes) -> 
     """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
     found = list(outcomes)
     with trio.move_on_after(TIMEOUT_S):
-        for position, one in enumerate(outcomes):
-            if isinstance(one, core.Failed) and one.tasks:
-                lines = await last_lines(member, one.tasks[0])
-                found[position] = attrs.evolve(one, last_lines=lines)
+        for position, outcome in enumerate(outcomes):
+            if isinstance(outcome, core.Failed) and outcome.tasks:
+                lines = await last_lines(member, outcome.tasks[0])
+                found[position] = attrs.evolve(outcome, last_lines=lines)
     return tuple(found)
 
 
@@ -77,7 +79,7 @@ async def timeout_with_last_lines(
         for task in member.store.tasks_of_service(service_id)
         if task.state is TaskState.FAILED and service and task.spec_version == service.spec_version
     ]
-    lines = await last_lines(member, max(failed, key=lambda one: one.created_at, default=None))
+    lines = await last_lines(member, max(failed, key=lambda task: task.created_at, default=None))
     if not lines:
         return error
     hint = [error.hint, "the last task that failed wrote:", *(f"  | {line}" for line in lines)]
@@ -93,6 +95,6 @@ async def all_with_last_lines(
     """Apply :func:`with_last_lines` to as many explanations as time allows."""
     found = list(explanations)
     with trio.move_on_after(TIMEOUT_S):
-        for position, one in enumerate(explanations):
-            found[position] = await with_last_lines(member, one)
+        for position, explanation in enumerate(explanations):
+            found[position] = await with_last_lines(member, explanation)
     return type(explanations)(found)

@@ -24,7 +24,7 @@ from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable,
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import lease_clock, simulated_clock
-from pyswarm.ioutil.errorgroups import beside, plain_errors, prevailing
+from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.waiter import checked_timeout
@@ -75,8 +75,8 @@ class Locks(ApiObject, target="locks"):
         check_not_worker(self._member, "locks")
 
         def look(store: Store) -> builtins.list[Lock]:
-            found = (one for one in store.all("lock") if name in (None, one.name))
-            return sorted(found, key=lambda one: one.name)
+            found = (lock for lock in store.all("lock") if name in (None, lock.name))
+            return sorted(found, key=lambda lock: lock.name)
 
         return await self._member.read(look, stale=stale)
 
@@ -316,7 +316,10 @@ async def holding(
                 yield
                 is_complete = True
         except Exception as problem:
-            if lease._has_expired() and prevailing(problem, lost := lease._lost_error()) is lost:
+            if (
+                lease._has_expired()
+                and prevailing_error(problem, lost := lease._lost_error()) is lost
+            ):
                 raise lost from problem
             if reports_errors:
                 error = truncated(exception_text(problem), core.ERROR_CHARACTERS_MAX)
@@ -475,7 +478,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         until = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_FRACTION * 2)
         try:
             with trio.CancelScope() as attempt:
-                async with beside(partial(give_up, attempt, until)):
+                async with run_alongside(partial(give_up, attempt, until)):
                     await locks._renew(lease._id)
                     if not lease._has_expired():
                         lease._renewed_at = sent_at

@@ -146,7 +146,9 @@ class NodeHandle(Handle[Node], target="node"):
 
         def new_labels(spec: NodeSpec) -> dict[str, Any]:
             merged: dict[str, Any] = {**spec.labels, **labels}
-            return {"labels": {key: one for key, one in merged.items() if one is not None}}
+            return {
+                "labels": {key: setting for key, setting in merged.items() if setting is not None}
+            }
 
         await self._update_spec(new_labels)
 
@@ -172,7 +174,9 @@ class NodeHandle(Handle[Node], target="node"):
     async def _update_spec(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
         """Change the fields that ``fields`` returns for the current spec."""
         await self._change(
-            lambda one: UpdateNode(one.id, one.version, attrs.evolve(one.spec, **fields(one.spec)))
+            lambda node: UpdateNode(
+                node.id, node.version, attrs.evolve(node.spec, **fields(node.spec))
+            )
         )
 
     @writes
@@ -279,8 +283,8 @@ def _obstacles(
     found = {}
     for unplaced in filter(None, waiting.values()):
         if reasons := [
-            one.reason for one in core.lasting_obstacles(view, unplaced, make_scheduler)
+            obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
         ]:
             text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
-            found.update({one.takes_over: text for one in unplaced})
+            found.update({task.takes_over: text for task in unplaced})
     return found

@@ -121,8 +121,14 @@ def operation_of(method: object) -> Operation | None:
 @functools.cache
 def remote_methods(cls: type) -> dict[str, Operation]:
     """Return the methods of a class that the control socket serves, by name."""
-    found = {name: operation_of(one) for name, one in inspect.getmembers(cls, inspect.isfunction)}
-    return {name: one for name, one in found.items() if one is not None and one.kind != "local"}
+    found = {
+        name: operation_of(method) for name, method in inspect.getmembers(cls, inspect.isfunction)
+    }
+    return {
+        name: operation
+        for name, operation in found.items()
+        if operation is not None and operation.kind != "local"
+    }
 
 
 @overload

@@ -64,11 +64,16 @@ class RebalanceWatcher:
     def _lacks_addresses(self, view: Reader, moving: list[core.Move]) -> bool:
         """Return whether all successors in progress wait for addresses that no task will
         release."""
-        olds = filter(None, (view.task(move.task_id) for move in moving))
-        coming = [one for old in olds for one in core.successors(view, old) if core.is_wanted(one)]
-        if not coming or any(one.state is not TaskState.NEW for one in coming):
+        old_tasks = filter(None, (view.task(move.task_id) for move in moving))
+        coming = [
+            successor
+            for old in old_tasks
+            for successor in core.successors(view, old)
+            if core.is_wanted(successor)
+        ]
+        if not coming or any(task.state is not TaskState.NEW for task in coming):
             return False
-        found = [core.lasting_obstacles(view, [one], core.Scheduler) for one in coming]
+        found = [core.lasting_obstacles(view, [task], core.Scheduler) for task in coming]
         if all(found):
             name = f"{coming[0].service_name}.{coming[0].slot}"
             self._failure = f"{name} moves once an address is free: {found[0][0].reason}"
@@ -77,7 +82,9 @@ class RebalanceWatcher:
     def _is_moving(self, view: Reader, move: core.Move) -> bool:
         old = view.task(move.task_id)
         if old is None or not core.is_wanted(old):
-            if old is not None and any(one.running_at for one in core.successors(view, old)):
+            if old is not None and any(
+                successor.running_at for successor in core.successors(view, old)
+            ):
                 self._made[move] = None
             return False
         tried = core.successors(view, old)
@@ -110,7 +117,7 @@ async def rebalance(
     moves = await member.read(lambda store: core.plan_moves(store, names, max_moves, now, make))
     if dry_run or not moves:
         return Rebalanced(moves)
-    await member.request(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))
+    await member.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
     version = (await member.barrier()).version
     watch = RebalanceWatcher(moves, version)
     return await member.wait_until(

@@ -75,14 +75,14 @@ def candidate_names(store: Reader, name: str) -> core.Names:
     view = core.NetworksView()
     updates: dict[str, NetworkNews] = {}
     for service in _candidates(store, name):
-        for id in dict.fromkeys([one.target for one in service.spec.task.networks]):
+        for id in dict.fromkeys([network.target for network in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
             own_network = core.service_on(id, service)
-            tasks = [core.task_on(id, one, store) for one in store.tasks_of_service(service.id)]
+            tasks = [core.task_on(id, task, store) for task in store.tasks_of_service(service.id)]
             updates[id] = attrs.evolve(
                 before,
                 services=(*before.services, *([own_network] if own_network is not None else [])),
-                members=(*before.members, *[one for one in tasks if one is not None]),
+                members=(*before.members, *[task for task in tasks if task is not None]),
             )
     view.learn(updates.values(), full=True)
     return core.Names(view)
@@ -97,7 +97,11 @@ def _candidates(store: Reader, name: str) -> list[Service]:
     if task is not None and (owner := store.service(task.service_id)) is not None:
         return [owner]
     suggestion = (base, base.rpartition(".")[0])
-    return [one for one in store.services() if any(own in suggestion for own in _names_of(one))]
+    return [
+        service
+        for service in store.services()
+        if any(own in suggestion for own in _names_of(service))
+    ]
 
 
 def _names_of(service: Service) -> Iterator[str]:
@@ -117,7 +121,7 @@ def _look_up(
         found = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
         if found is not None and found.exists:
             records = found.more or found.records
-            addresses = tuple([one.value for one in records if one.is_address])
+            addresses = tuple([record.value for record in records if record.is_address])
             return Resolved(name, addresses, is_here)
     raise _not_found_error(name, own, store)
 
@@ -126,14 +130,16 @@ def _not_found_error(name: str, own: core.Names, store: Reader | None) -> NotFou
     service = store.by_name("service", name) if store is not None else None
     if service is not None:
         ports = service.endpoint.ports if service.endpoint is not None else ()
-        published = [str(one.published_port) for one in ports if one.published_port]
+        published = [str(port.published_port) for port in ports if port.published_port]
         hint = "attach one with networks=[…]"
         if published:
             hint += f"; its published port {', '.join(published)} is open on every node"
         return NotFound(f"service {name} is on no network, so it has no address", hint=hint)
     known: Iterable[str] = own.all_of(own.view.networks)
     if store is not None:
-        known = (one for service in store.services() for one in _names_of(service))
+        known = (
+            service_name for service in store.services() for service_name in _names_of(service)
+        )
     near = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
     suggestion = f", did you mean {near[0]}?" if near else ""
     return NotFound(f"no service or task is called {name}{suggestion}")

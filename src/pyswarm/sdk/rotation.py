@@ -109,9 +109,9 @@ async def _run_rotation(
     users = await member.read(lambda view: _services_using(view, kind, ids))
     # An unused later version may have been created by hand for future use, so it is kept.
     to_remove = [
-        one
-        for one in versions
-        if one is old or any(_refers_to(user.spec.task, one) for user in users)
+        version
+        for version in versions
+        if version is old or any(_refers_to(user.spec.task, version) for user in users)
     ]
     results: dict[str, str] = {}
     refusals: dict[str, SwarmError] = {}
@@ -144,7 +144,7 @@ async def _run_rotation(
 
 def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
     """Return the services that use one of these versions, each once."""
-    found = {one.id: one for id in ids for one in view.services_using(kind, id)}
+    found = {service.id: service for id in ids for service in view.services_using(kind, id)}
     return list(found.values())
 
 

@@ -16,7 +16,7 @@ import trio
 
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Replicated
@@ -99,13 +99,13 @@ class Autoscaler(ApiObject):
                 raise
             found = []
         now, before = trio.current_time(), self._cpu
-        self._cpu = {one.task_id: (now, one.cpu_seconds) for one in found}
+        self._cpu = {usage.task_id: (now, usage.cpu_seconds) for usage in found}
         cpu = {
-            one.task_id: max(one.cpu_seconds - before[one.task_id][1], 0.0) / passed
-            for one in found
-            if one.task_id in before and (passed := now - before[one.task_id][0]) > 0
+            usage.task_id: max(usage.cpu_seconds - before[usage.task_id][1], 0.0) / passed
+            for usage in found
+            if usage.task_id in before and (passed := now - before[usage.task_id][0]) > 0
         }
-        memory = {one.task_id: one.memory_bytes for one in found}
+        memory = {usage.task_id: usage.memory_bytes for usage in found}
         return core.load_of(service, cpu, memory, len(running))
 
 
@@ -143,5 +143,5 @@ async def autoscale(
     raises."""
     scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
     await scaler.measure()
-    async with beside(scaler.run):
+    async with run_alongside(scaler.run):
         yield scaler

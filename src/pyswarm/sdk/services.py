@@ -162,7 +162,9 @@ class ServiceHandle(Handle[Service], target="service"):
     @writes
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
-        await self._change(lambda one: UpdateService(one.id, one.version, rollback=True))
+        await self._change(
+            lambda current: UpdateService(current.id, current.version, rollback=True)
+        )
 
     @chained
     @writes
@@ -170,7 +172,7 @@ class ServiceHandle(Handle[Service], target="service"):
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
         """
-        await self._change(lambda one: UpdateService(one.id, one.version, resume=True))
+        await self._change(lambda current: UpdateService(current.id, current.version, resume=True))
 
     @chained
     @writes

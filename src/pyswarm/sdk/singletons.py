@@ -23,7 +23,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.sdk.callbacks import Callback
 from pyswarm.sdk.locks import Lease, held
@@ -131,5 +131,5 @@ async def singleton(
         await Callback(lease._ended, lease.ttl).run(function, lease)
 
     candidate = Singleton(cluster, name, run, ttl)
-    async with beside(candidate._serve):
+    async with run_alongside(candidate._serve):
         yield candidate

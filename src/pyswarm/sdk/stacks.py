@@ -90,17 +90,18 @@ class StackOutcome(Serializable):
     @property
     def problems(self) -> tuple[core.Failed | core.Blocked, ...]:
         """The outcomes that are not ``Converged``: each has its ``service`` and ``reason``."""
-        return tuple(one for one in self.outcomes if not isinstance(one, core.Converged))
+        return tuple(
+            outcome for outcome in self.outcomes if not isinstance(outcome, core.Converged)
+        )
 
     def __str__(self) -> str:
         if self.is_converged:
             return f"{self.stack}: {len(self.outcomes)} services converged"
         lines = []
-        for one in self.problems:
-            lines.append(
-                f"{one.service.spec.name} {type(one).__name__.lower()}: {_describe_problem(one)}"
-            )
-            for explanation in one.explanations if isinstance(one, core.Blocked) else ():
+        for problem in self.problems:
+            state = type(problem).__name__.lower()
+            lines.append(f"{problem.service.spec.name} {state}: {_describe_problem(problem)}")
+            for explanation in problem.explanations if isinstance(problem, core.Blocked) else ():
                 lines += core.show_rejections(explanation.rejections)
         return printable_lines(lines)
 
@@ -149,7 +150,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
 
         def read_tasks(store: Store) -> list[Any]:
             services = self._current(store).services
-            return [task for one in services for task in store.tasks_of_service(one.id)]
+            return [task for service in services for task in store.tasks_of_service(service.id)]
 
         return [TaskHandle(self._member, task) for task in await self._member.read(read_tasks)]
 
@@ -166,13 +167,13 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         """
         self._member.check_manager()
         stack = await self._refresh_first(timeout)
-        watch = _StackWatcher(stack.services, self._member, monitored=monitored)
+        stack_watcher = _StackWatcher(stack.services, self._member, monitored=monitored)
         outcomes = await wait_stable(
             self._member,
-            watch.check,
-            lambda found: watch.unproven_s(found, self._member.now()),
+            stack_watcher.check,
+            lambda found: stack_watcher.unproven_s(found, self._member.now()),
             timeout=timeout,
-            timeout_error=lambda: watch.timeout_error(self.name, timeout or 0.0),
+            timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
         return StackOutcome(self.name, await outcomes_with_last_lines(self._member, outcomes))
 
@@ -217,8 +218,10 @@ class _StackWatcher:
         self, services: tuple[Service, ...], member: StoreBackend, *, monitored: bool
     ) -> None:
         self._watchers = {
-            one.spec.name: core.ConvergenceWatcher(one, member.make_scheduler, monitored=monitored)
-            for one in services
+            service.spec.name: core.ConvergenceWatcher(
+                service, member.make_scheduler, monitored=monitored
+            )
+            for service in services
         }
         self._monitored = monitored
         self._found: dict[str, core.Outcome | None] = {}
@@ -232,28 +235,31 @@ class _StackWatcher:
             )
             for name, watcher in self._watchers.items()
         }
-        if any(isinstance(one, core.Failed | core.Blocked) for one in found.values()):
-            for name, one in found.items():  # a service is created after those that it waits for
-                found[name] = _check_crash_loop(view, one) or _blocked_by_dependency(
+        if any(isinstance(result, core.Failed | core.Blocked) for result in found.values()):
+            # A service is created after those that it waits for.
+            for name, outcome in found.items():
+                found[name] = _check_crash_loop(view, outcome) or _blocked_by_dependency(
                     view, name, found
                 )
         self._found = found
-        outcomes = tuple(one for one in found.values() if one is not None)
+        outcomes = tuple(result for result in found.values() if result is not None)
         return outcomes if len(outcomes) == len(found) else None
 
     def unproven_s(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, one
         second is enough for the others, so that their early failures are reported too."""
-        running = [one for one in outcomes if isinstance(one, core.Converged)]
+        running = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
         monitored = self._monitored and len(running) == len(outcomes)
         period = None if monitored else MIN_UPTIME_S
-        return max((core.monitor_time_left(one, now, period) for one in running), default=0.0)
+        return max((core.monitor_time_left(task, now, period) for task in running), default=0.0)
 
     def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
-        in_progress = [name for name, one in self._found.items() if one is None]
+        in_progress = [name for name, outcome in self._found.items() if outcome is None]
         description = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
-        decided = StackOutcome(stack, tuple(one for one in self._found.values() if one is not None))
+        decided = StackOutcome(
+            stack, tuple(outcome for outcome in self._found.values() if outcome is not None)
+        )
         description += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
         if (more := len(description) - SHOWN_MAX) > 0:
             description[SHOWN_MAX:] = [f"and {more} more"]
@@ -279,8 +285,14 @@ def _blocked_by_dependency(
     """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
     others = core.awaited_services(view, service)
-    stuck = [one.service for one in found.values() if isinstance(one, core.Failed | core.Blocked)]
-    return core.blocked_by_dependencies(service, [one for one in stuck if one.id in others])
+    stuck = [
+        outcome.service
+        for outcome in found.values()
+        if isinstance(outcome, core.Failed | core.Blocked)
+    ]
+    return core.blocked_by_dependencies(
+        service, [service for service in stuck if service.id in others]
+    )
 
 
 async def remove_unused_networks(member: StoreBackend, request: Together) -> None:
@@ -296,12 +308,12 @@ async def remove_unused_networks(member: StoreBackend, request: Together) -> Non
 async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -> None:
     """See :meth:`StackHandle.remove`."""
     stack = await member.read(lambda store: core.deployed_stack(store, name))
-    services = [RemoveService(one.id) for one in stack.services]
-    secrets = [RemoveSecret(one.id) for one in stack.secrets]
-    configs = [RemoveConfig(one.id) for one in stack.configs]
+    services = [RemoveService(service.id) for service in stack.services]
+    secrets = [RemoveSecret(secret.id) for secret in stack.secrets]
+    configs = [RemoveConfig(config.id) for config in stack.configs]
     if services or secrets or configs:
         await member.request(Together((*services, *secrets, *configs)))
-    ids = [one.id for one in stack.services]
+    ids = [service.id for service in stack.services]
 
     def is_quiet(view: Reader) -> bool | None:
         tasks = (task for id in ids for task in view.tasks_of_service(id))
@@ -315,7 +327,9 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
 
     await member.wait_until(is_quiet, timeout=timeout, late=timeout_error)
     if stack.networks:
-        await member.request(Together(tuple(RemoveNetwork(one.id) for one in stack.networks)))
+        await member.request(
+            Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
+        )
 
 
 async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
@@ -436,15 +450,15 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
         services, networks, configs, nodes = await self._member.read(read_objects)
         used = {
-            one.config_id
+            config.config_id
             for service in services
             if service.spec.task.container is not None
-            for one in service.spec.task.container.configs
+            for config in service.spec.task.container.configs
         }
         contents = {
-            one.spec.name: await self._member.open_sealed(one.payload)
-            for one in configs
-            if one.id in used and one.payload is not None
+            config.spec.name: await self._member.open_sealed(config.payload)
+            for config in configs
+            if config.id in used and config.payload is not None
         }
         return compose.export_stack(
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes

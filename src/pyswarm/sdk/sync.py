@@ -107,7 +107,7 @@ def to_blocking(portal: TrioLoop, value: Any) -> Any:
         SyncProxy.__init__(proxy, portal, value)
         return proxy
     if isinstance(value, list) or type(value) is tuple:
-        return type(value)(to_blocking(portal, one) for one in value)
+        return type(value)(to_blocking(portal, item) for item in value)
     return value
 
 
@@ -116,7 +116,7 @@ def to_async(value: Any) -> Any:
     if isinstance(value, SyncProxy):
         return value._wrapped
     if isinstance(value, list) or type(value) is tuple:
-        return type(value)(to_async(one) for one in value)
+        return type(value)(to_async(item) for item in value)
     return value
 
 

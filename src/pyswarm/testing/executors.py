@@ -254,9 +254,9 @@ async def follows_from_before_the_start(bench: Bench) -> None:
         printed[id] = [line.data async for line in bench.executor.logs(id, follow=True)]
 
     async with trio.open_nursery() as nursery:
-        for one in (task, never):
-            await bench.executor.prepare(one)
-            nursery.start_soon(follow, one.id)
+        for context in (task, never):
+            await bench.executor.prepare(context)
+            nursery.start_soon(follow, context.id)
         await trio.testing.wait_all_tasks_blocked()
         await bench.executor.start(task.id)
         await bench.executor.shutdown(never.id)
@@ -342,12 +342,12 @@ async def probes_health(bench: Bench) -> None:
     executor = bench.executor
     if not isinstance(executor, Prober):
         return
-    for mood in ("well", "ill", "well"):
+    for health in ("well", "ill", "well"):
         container = bench.behaviours.checked("ready", "MOOD")
-        id = await bench.start(container, env=(f"MOOD={mood}",))
+        id = await bench.start(container, env=(f"MOOD={health}",))
         await bench.line(id, "ready")
         for _ in range(2):
-            assert (await executor.probe(id) == 0) == (mood == "well"), f"a task that is {mood}"
+            assert (await executor.probe(id) == 0) == (health == "well"), f"a task that is {health}"
         await executor.shutdown(id)
         assert await executor.probe(id) != 0, (
             "a task that has ended must not be reported as healthy"

@@ -91,16 +91,16 @@ async def check_ipam_driver(
 
     async def allocate(request: SubnetRequest) -> list[str]:
         answer = await call_user(make().allocate, request, may_block=True)
-        return [one.subnet for one in granted_subnets(answer, request)]
+        return [subnet.subnet for subnet in granted_subnets(answer, request)]
 
     async def check() -> None:
-        first, second = [await allocate(one) for one in requests]
-        pairs = combinations([ip_network(one, strict=False) for one in first + second], 2)
+        first, second = [await allocate(request) for request in requests]
+        pairs = combinations([ip_network(subnet, strict=False) for subnet in first + second], 2)
         _expect(not any(a.overlaps(b) for a, b in pairs), "subnets must not overlap")
         _expect(await allocate(requests[0]) == first, "allocate() must repeat its first answer")
         async with Cluster.init(ipam={"checked": make()}, executor=CallableExecutor()) as cluster:
             network = await cluster.networks.create(NetworkSpec("check", ipam=ipam))
-        for network_id in [network.id, *(one.network_id for one in requests * 2)]:
+        for network_id in [network.id, *(request.network_id for request in requests * 2)]:
             try:
                 await call_user(make().release, network_id, may_block=True)
             except Exception as error:

@@ -200,7 +200,7 @@ async def manages_volumes(bench: Bench) -> None:
         return
     for _ in range(2):
         await executor.create_volume("kit-managed", {"for": "kit"})
-    (made,) = [one for one in await executor.volumes() if one.name == "kit-managed"]
+    (made,) = [volume for volume in await executor.volumes() if volume.name == "kit-managed"]
     assert made.labels == {"for": "kit"}
     id = await bench.start(_shell(bench, "sleep 1000", mounts=(Mount("/data", "kit-managed"),)))
     assert "kit-managed" in executor.volumes_in_use

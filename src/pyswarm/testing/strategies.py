@@ -47,7 +47,7 @@ def nodes(
         }
     )
     return st.lists(keys, min_size=min_size, max_size=max_size).map(
-        lambda found: [placement.node(f"node-{n}", **one) for n, one in enumerate(found, 1)]
+        lambda found: [placement.node(f"node-{n}", **fields) for n, fields in enumerate(found, 1)]
     )
 
 
@@ -83,7 +83,9 @@ def services(
         st.fixed_dictionaries({"mode": st.just("global")}, optional=common),
     )
     return st.lists(keys, min_size=min_size, max_size=max_size).map(
-        lambda found: [placement.service(f"service-{n}", **one) for n, one in enumerate(found, 1)]
+        lambda found: [
+            placement.service(f"service-{n}", **fields) for n, fields in enumerate(found, 1)
+        ]
     )
 
 

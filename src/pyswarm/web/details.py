@@ -37,9 +37,13 @@ async def task_details(
     """
     nodes, absent = await _nodes(cluster, stale)
     task: Task = (await cluster.tasks.get(id, stale=stale)).value
-    others = [one.value for one in await cluster.tasks.list(service=task.service_id, stale=stale)]
-    earlier = [one for one in others if place_of(one) == place_of(task) and one.id != task.id]
-    earlier.sort(key=lambda one: one.created_at, reverse=True)
+    others = [
+        handle.value for handle in await cluster.tasks.list(service=task.service_id, stale=stale)
+    ]
+    earlier = [
+        other for other in others if place_of(other) == place_of(task) and other.id != task.id
+    ]
+    earlier.sort(key=lambda task: task.created_at, reverse=True)
     task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
     why = None if stale else await cluster.explain(task.id)
     error = _error(task_with_error)
@@ -53,7 +57,7 @@ async def task_details(
         **error,
         "now": _task_status(task, nodes, absent),
         "why": None if why is None else explanation_dict(why),
-        "earlier": [{"id": one.id, **_task_status(one, nodes, absent)} for one in earlier],
+        "earlier": [{"id": task.id, **_task_status(task, nodes, absent)} for task in earlier],
         "events": _events(history, task.id, nodes),
     }
 
@@ -64,24 +68,28 @@ async def service_details(
     """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
     nodes, absent = await _nodes(cluster, stale)
     service: Service = (await cluster.services.get(id, stale=stale)).value
-    tasks: list[Task] = [one.value for one in await cluster.tasks.list(service=id, stale=stale)]
+    tasks: list[Task] = [
+        handle.value for handle in await cluster.tasks.list(service=id, stale=stale)
+    ]
     found: Sequence[Explanation] = ()
     if not stale and any(map(is_unplaced, tasks)):
         found = await cluster.explain(id)
-    waiting = {one.reason: one for one in found if one.reason}  # each reason once
+    waiting = {
+        explanation.reason: explanation for explanation in found if explanation.reason
+    }  # each reason once
     failed = _last_failed(tasks)
-    newest = {place_of(one): one for one in sorted(tasks, key=lambda one: one.created_at)}
-    current = [one for one in tasks if is_current(one) or newest[place_of(one)] is one]
-    current.sort(key=lambda one: (not is_trouble(one), one.slot, nodes.get(one.node_id, "")))
+    newest = {place_of(task): task for task in sorted(tasks, key=lambda other: other.created_at)}
+    current = [task for task in tasks if is_current(task) or newest[place_of(task)] is task]
+    current.sort(key=lambda task: (not is_trouble(task), task.slot, nodes.get(task.node_id, "")))
     return {
         "id": service.id,
         "name": service.spec.name,
         "settings": _settings(service),
         "failed": None if failed is None else {"id": failed.id, "name": label(failed, nodes)},
-        "waiting": [explanation_dict(one) for one in waiting.values()],
+        "waiting": [explanation_dict(explanation) for explanation in waiting.values()],
         "tasks": [
-            {"id": one.id, "name": label(one, nodes), **_task_status(one, nodes, absent)}
-            for one in current[:TASKS_MAX]
+            {"id": task.id, "name": label(task, nodes), **_task_status(task, nodes, absent)}
+            for task in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
         "events": _events(history, service.id, nodes),
@@ -95,11 +103,11 @@ def _settings(service: Service) -> list[tuple[str, list[str]]]:
     limits, reserved = task.resources.limits, task.resources.reservations
     endpoint = service.endpoint or spec.endpoint
     ports = [
-        f"{one.published_port or 'any'} → {one.target_port}/{one.protocol} ({one.publish_mode})"
-        for one in (endpoint.ports if endpoint is not None else ())
+        f"{port.published_port or 'any'} → {port.target_port}/{port.protocol} ({port.publish_mode})"
+        for port in (endpoint.ports if endpoint is not None else ())
     ]
     processes = [f"{limits.pids} processes"] if limits.pids else []
-    generic = [f"{show_amount(one.amount)} {one.kind}" for one in reserved.generic]
+    generic = [f"{show_amount(resource.amount)} {resource.kind}" for resource in reserved.generic]
     return [
         ("Image", [task.container.image] if task.container is not None else []),
         ("Mode", [MODE_WORDS[type(spec.mode)]]),
@@ -117,13 +125,13 @@ def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:
 
 async def _nodes(cluster: DashboardSource, stale: bool) -> tuple[dict[str, str], set[str]]:
     """Return the host names by id, and the ids of the nodes whose tasks' states may be outdated."""
-    nodes: list[Node] = [one.value for one in await cluster.nodes.list(stale=stale)]
-    absent = {one.id for one in nodes if stale or one.state is not NodeState.READY}
-    return {one.id: one.hostname or one.id for one in nodes}, absent
+    nodes: list[Node] = [handle.value for handle in await cluster.nodes.list(stale=stale)]
+    absent = {node.id for node in nodes if stale or node.state is not NodeState.READY}
+    return {node.id: node.hostname or node.id for node in nodes}, absent
 
 
 def _last_failed(tasks: Iterable[Task]) -> Task | None:
-    return latest(one for one in tasks if one.state in FAILED)
+    return latest(task for task in tasks if task.state in FAILED)
 
 
 def _error(task: Task | None) -> dict[str, str]:
@@ -151,10 +159,10 @@ def _task_status(task: Task, nodes: Mapping[str, str], absent: Container[str]) -
 def _events(history: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
     """Return the events of an object, and of the tasks of a service, newest first."""
     found = [
-        {"at": one.time, "text": text}
-        for one in history
-        if id in (one.id, getattr(one.new or one.old, "service_id", ""))
-        and (text := describe_change(one.old, one.new, one.because, nodes))
+        {"at": event.time, "text": text}
+        for event in history
+        if id in (event.id, getattr(event.new or event.old, "service_id", ""))
+        and (text := describe_change(event.old, event.new, event.because, nodes))
     ]
     return found[: -EVENTS_MAX - 1 : -1]
 
@@ -167,25 +175,26 @@ def explanation_dict(found: Explanation) -> dict[str, Any]:
         "lacks": [line for rejected in found.rejections.values() for line in together(rejected)],
         "ranking": [
             {
-                "node": one.node,
-                "place": one.place,
-                "chosen": one.chosen,
-                "text": _describe_ranking(one),
+                "node": candidate.node,
+                "place": candidate.place,
+                "chosen": candidate.chosen,
+                "text": _describe_ranking(candidate),
             }
-            for one in found.ranking
+            for candidate in found.ranking
         ],
     }
 
 
-def _describe_ranking(one: Candidate) -> str:
+def _describe_ranking(candidate: Candidate) -> str:
     """Describe the criteria by which a node is ranked, the most important first."""
     parts = [
-        f"{_task_count_text(number)} where the label is {value!r}" for value, number in one.branches
+        f"{_task_count_text(number)} where the label is {value!r}"
+        for value, number in candidate.branches
     ]
-    if one.failures:
-        parts.append(f"{one.failures} recent failures")
-    parts.append(f"{_task_count_text(one.service_tasks, 'other ')} of this service")
-    return ", ".join([*parts, f"{one.tasks or 'none'} in all"])
+    if candidate.failures:
+        parts.append(f"{candidate.failures} recent failures")
+    parts.append(f"{_task_count_text(candidate.service_tasks, 'other ')} of this service")
+    return ", ".join([*parts, f"{candidate.tasks or 'none'} in all"])
 
 
 def _task_count_text(number: int, other: str = "") -> str:

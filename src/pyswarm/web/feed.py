@@ -228,7 +228,7 @@ class Feed:
         ]
         self._status = status_row(await cluster.status(), self._clock.realtime())
         now = self._status["stale_since"] or self._status["at"]
-        self._overview = Overview((one.value for one in handles), now)
+        self._overview = Overview((handle.value for handle in handles), now)
         self._is_loaded, self._problem = True, ""
         self._send(self._snapshot_message())
 
@@ -307,5 +307,5 @@ def status_row(status: Status, now: float) -> dict[str, Any]:
         "swarm": status.swarm_id,
         "node": status.node_id,
         "leader": status.leader_id,
-        "reach": {one.node_id: one.reachability for one in status.managers},
+        "reach": {manager.node_id: manager.reachability for manager in status.managers},
     }

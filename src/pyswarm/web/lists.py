@@ -39,7 +39,7 @@ async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool
 
 
 async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
-    users = await _users(cluster, stale, lambda spec: (one.target for one in spec.networks))
+    users = await _users(cluster, stale, lambda spec: (network.target for network in spec.networks))
     rows: list[Row] = []
     for handle in await cluster.networks.list(stale=stale):
         network, spec = handle.value, handle.spec
@@ -64,8 +64,10 @@ async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
 
 
 async def _names(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
-    users = await _users(cluster, stale, lambda spec: (named(one).id for one in references(spec)))
-    return [[one.name, users.get(one.id, ""), one.created_at] for one in handles]
+    users = await _users(
+        cluster, stale, lambda spec: (named(reference).id for reference in references(spec))
+    )
+    return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
 
 
 async def _users(
@@ -86,37 +88,40 @@ async def _users(
 async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
     return [
         [
-            object_name(one) or one.spec.name,
-            one.spec.kind,
-            _object_state(one),
-            ", ".join(f"{key}={value}" for key, value in one.spec.labels.items()),
-            one.updated_at,
+            object_name(resource) or resource.spec.name,
+            resource.spec.kind,
+            _object_state(resource),
+            ", ".join(f"{key}={value}" for key, value in resource.spec.labels.items()),
+            resource.updated_at,
         ]
-        for one in await ObjectRequests(cluster._backend)._list_all(stale)
+        for resource in await ObjectRequests(cluster._backend)._list_all(stale)
     ]
 
 
-def _object_state(one: Resource) -> str:
-    if one.error:
-        return f"its controller failed: {one.error}"
-    if one.pending_delete:
+def _object_state(resource: Resource) -> str:
+    if resource.error:
+        return f"its controller failed: {resource.error}"
+    if resource.pending_delete:
         return "being removed"
-    if not one.observed_generation:
+    if not resource.observed_generation:
         return ""  # it may have no controller
-    return "reconciled" if one.observed_generation == one.generation else "being reconciled"
+    return (
+        "reconciled" if resource.observed_generation == resource.generation else "being reconciled"
+    )
 
 
 async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:
-    nodes = {one.id: one.hostname for one in await cluster.nodes.list(stale=stale)}
+    nodes = {handle.id: handle.hostname for handle in await cluster.nodes.list(stale=stale)}
     return [
         [
-            one.name,
-            ("was " if stale else "") + (f"held, token {one.token}" if one.is_held else "waiting"),
-            f"{one.pid} on {nodes.get(one.node_id, one.node_id)}",
-            f"{one.ttl:g} s",
-            one.created_at,
+            lock.name,
+            ("was " if stale else "")
+            + (f"held, token {lock.token}" if lock.is_held else "waiting"),
+            f"{lock.pid} on {nodes.get(lock.node_id, lock.node_id)}",
+            f"{lock.ttl:g} s",
+            lock.created_at,
         ]
-        for one in await cluster.locks.list(stale=stale)
+        for lock in await cluster.locks.list(stale=stale)
     ]
 
 

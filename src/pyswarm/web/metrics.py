@@ -42,17 +42,17 @@ class Contents(NamedTuple):
 
 
 class StatusCollector(Collector):
-    """Collects the metrics of one node at each scrape. ``look`` returns the node's status, and
-    ``read`` returns the swarm's objects, or None on a worker. ``controllers`` are the controllers
-    of this process."""
+    """Collects the metrics of one node at each scrape. ``get_status`` returns the node's status,
+    and ``read`` returns the swarm's objects, or None on a worker. ``controllers`` are the
+    controllers of this process."""
 
     def __init__(
         self,
-        look: Callable[[], Status],
+        get_status: Callable[[], Status],
         read: Callable[[], Contents | None] = lambda: None,
         controllers: Sequence[Controller] = (),
     ) -> None:
-        self._look = look
+        self._get_status = get_status
         self._read = read
         self._controllers = controllers
 
@@ -63,8 +63,8 @@ class StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
-        yield from metrics_of(self._look(), self._read())
-        if controllers := [one.metrics for one in [*self._controllers]]:
+        yield from metrics_of(self._get_status(), self._read())
+        if controllers := [controller.metrics for controller in [*self._controllers]]:
             yield from _controller_metrics(controllers)
 
 
@@ -73,15 +73,15 @@ def collector(cluster: DashboardSource) -> StatusCollector:
     backend, controllers = cluster._backend, cluster._controllers
     require(backend, "collector")
     if has_node(backend):
-        look = partial(backend.loop.ask, backend.current_status)
+        get_status = partial(backend.loop.ask, backend.current_status)
         read = partial(backend.loop.ask, partial(_contents, backend))
-        return StatusCollector(look, read, controllers)
+        return StatusCollector(get_status, read, controllers)
 
     async def fetch_contents() -> Contents | None:
         if not backend.is_manager:
             return None
         nodes, services, tasks = [
-            [one.value for one in await collection.list(stale=True)]
+            [handle.value for handle in await collection.list(stale=True)]
             for collection in (cluster.nodes, cluster.services, cluster.tasks)
         ]
         return Contents(nodes, services, tasks, backend.cluster_time())
@@ -145,11 +145,11 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
             ("tasks_wanted", "Tasks that the service should run, or a job should complete."),
         )
     )
-    lost = {one.node_id for one in status.managers if one.reachability == "unreachable"}
+    lost = {manager.node_id for manager in status.managers if manager.reachability == "unreachable"}
     is_healthy = bool(status.leader_id) and not any(
-        node_problem(one, is_unreachable=one.id in lost) for one in contents.nodes
+        node_problem(node, is_unreachable=node.id in lost) for node in contents.nodes
     )
-    nodes = {one.id: one for one in contents.nodes}
+    nodes = {node.id: node for node in contents.nodes}
     tasks: dict[str, list[Task]] = {}
     for task in contents.tasks:
         tasks.setdefault(task.service_id, []).append(task)
@@ -244,16 +244,19 @@ text."""
 
 def _controller_metrics(controllers: Sequence[ControllerMetrics]) -> Iterator[Metric]:
     # Series must be unique, so if two controllers have the same kind, the active one is reported.
-    by_kind = {one.kind: one for one in sorted(controllers, key=lambda one: one.is_active)}
+    by_kind = {
+        controller.kind: controller
+        for controller in sorted(controllers, key=lambda metrics: metrics.is_active)
+    }
     for cls, name, field, text in _CONTROLLERS:
         family = cls(f"pyswarm_controller_{name}", text, labels=("kind",))
-        for kind, one in by_kind.items():
-            family.add_metric((kind,), float(getattr(one, field)))
+        for kind, metrics in by_kind.items():
+            family.add_metric((kind,), float(getattr(metrics, field)))
         yield family
     name, text = "pyswarm_controller_call_seconds", "Durations of calls."
     durations = HistogramMetricFamily(name, text, labels=("kind",))
-    for kind, one in by_kind.items():
-        durations.add_metric((kind,), _buckets(one.durations), one.durations.seconds)
+    for kind, metrics in by_kind.items():
+        durations.add_metric((kind,), _buckets(metrics.durations), metrics.durations.seconds)
     yield durations
 
 

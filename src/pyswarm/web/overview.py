@@ -42,8 +42,8 @@ class Overview:
         self._outdated: dict[str, None] = {}  # services whose rows must be rebuilt
         self._summaries: dict[str, ServiceSummary] = {}
         self._reasons: dict[str, str] = {}  # by service: why its pending task has no node
-        for one in objects:
-            self.put(one)
+        for obj in objects:
+            self.put(obj)
         self.summarize(now)
         self.take()
 
@@ -92,7 +92,9 @@ class Overview:
         if was_absent != is_absent:
             self._outdated = dict.fromkeys(self._services)
         else:  # the problem of a global service without tasks describes the nodes
-            self._outdated |= {id: None for id, one in self._summaries.items() if not one.wanted}
+            self._outdated |= {
+                id: None for id, summary in self._summaries.items() if not summary.wanted
+            }
 
     def summarize(self, now: float) -> None:
         """Rebuild the rows of the services that changed, or whose summary has expired."""
@@ -109,7 +111,11 @@ class Overview:
 
     def pending_tasks(self) -> dict[str, str]:
         """Return the id of one task without a node for each service that has this problem."""
-        return {id: one.pending_task for id, one in self._summaries.items() if one.pending_task}
+        return {
+            id: summary.pending_task
+            for id, summary in self._summaries.items()
+            if summary.pending_task
+        }
 
     def set_reason(self, service_id: str, reason: str) -> None:
         """Record why a service's task has no node. This reason replaces Docker's message in the
@@ -171,8 +177,8 @@ def amounts(resources: Resources) -> list[tuple[str, float]]:
         ("memory", resources.memory_bytes),
     ]
     found += [
-        (f"generic:{one.kind}", one.thousandths / UNIT or one.amount // UNIT)
-        for one in resources.generic
+        (f"generic:{resource.kind}", resource.thousandths / UNIT or resource.amount // UNIT)
+        for resource in resources.generic
     ]
     return [(kind, amount) for kind, amount in found if amount]
 
@@ -185,8 +191,8 @@ def service_row(
     container = spec.task.container
     updated = None
     if update is not None and update.state in UPDATING:
-        current = (one for one in tasks if one.spec_version == service.spec_version)
-        updated = sum(one.takes_traffic for one in current)
+        current = (task for task in tasks if task.spec_version == service.spec_version)
+        updated = sum(task.takes_traffic for task in current)
     return {
         "id": service.id,
         "name": spec.name,

@@ -29,10 +29,10 @@ from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.rendering import document
 from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
-from pyswarm.ioutil.addresses import Address as HostPort, advertise_address, split
+from pyswarm.ioutil.addresses import HostPort, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
-from pyswarm.ioutil.listener import Address, SocketStream, accept_all, listening
+from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm.ioutil.paths import absolute_path
 from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
@@ -152,9 +152,9 @@ class WebServer:
         status = await cluster.status()
         if status.managers:
             contents = Contents(
-                [one.value for one in await cluster.nodes.list(stale=True)],
-                [one.value for one in await cluster.services.list(stale=True)],
-                [one.value for one in await cluster.tasks.list(stale=True)],
+                [handle.value for handle in await cluster.nodes.list(stale=True)],
+                [handle.value for handle in await cluster.services.list(stale=True)],
+                [handle.value for handle in await cluster.tasks.list(stale=True)],
                 SystemClock().realtime(),
             )
         return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
@@ -169,7 +169,7 @@ class WebServer:
                 tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
             async with handle.logs(follow=True, tail=tail) as lines:
                 while (batch := await lines.take(LOG_LINES)) is not None:
-                    yield message("lines", [_log_row(one) for one in batch])
+                    yield message("lines", [_log_row(line) for line in batch])
         except SwarmError as error:
             yield message("end", {"reason": str(error)})
         else:
@@ -263,7 +263,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     web = WebServer(find, where.token, name)
     server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
     async with (
-        listening([Address(host=place.host, port=place.port)]) as (sock,),
+        listening([ListenAddress(host=place.host, port=place.port)]) as (sock,),
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(web.feed.run)

@@ -90,14 +90,14 @@ async def test_lost_host_address_moves_a_worker_and_warns_on_a_manager(
         async with join as worker:
             old = worker.addr
         with monkeypatch.context() as patched:
-            patched.setattr(addresses, "_is_own", lambda host: host == "127.0.0.9")
+            patched.setattr(addresses, "_can_listen_at", lambda host: host == "127.0.0.9")
             patched.setattr(addresses, "system_addresses", lambda version: [("eth0", "127.0.0.9")])
             for listen in ("0.0.0.0:" + old.rpartition(":")[2], None):
                 async with opened(tmp_path / "w", listen_addr=listen) as worker:
                     assert worker.addr == "127.0.0.9:" + old.rpartition(":")[2]
                     await worker.wait_ready(timeout=WAIT_S)
     monkeypatch.setattr(addresses, "DEFAULT_LISTEN", f"0.0.0.0:{port}")
-    monkeypatch.setattr(addresses, "_is_own", lambda host: False)
+    monkeypatch.setattr(addresses, "_can_listen_at", lambda host: False)
     for listen in (None, f"0.0.0.0:{port}"):
         caplog.clear()
         with caplog.at_level(logging.WARNING):

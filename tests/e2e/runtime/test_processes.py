@@ -23,7 +23,7 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm.ca import RootCA
-from pyswarm.ioutil.shared_secret import blind_context
+from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.requests import CreateNetwork, Request
 from pyswarm.model.session import Heartbeat, OpenSession
@@ -287,14 +287,14 @@ async def test_garbage_is_refused(tmp_path: Path) -> None:
             a_frame(msgpack.packb((1, 5, {0: 5, 1: [], 2: None}))),
             a_frame(msgpack.packb([[[[]]]] * 100)),
         ):
-            assert await talk(cluster, blind_context(), raw=raw) == []
+            assert await talk(cluster, unverified_context(), raw=raw) == []
         await until(lambda: door(cluster).refused["garbage"] >= 3)
         await still_serves(cluster, "after-garbage")
 
 
 async def test_peer_without_a_certificate_can_only_join(tmp_path: Path) -> None:
     async with founded(tmp_path) as cluster:
-        (given,) = await talk(cluster, blind_context(), RootRequest(), answers=1)
+        (given,) = await talk(cluster, unverified_context(), RootRequest(), answers=1)
         assert isinstance(given, RootResponse)
         description = NodeDescription(hostname="x")
         for said in (RAFT, WRITE, OpenSession("", description), Heartbeat("x")):
@@ -352,10 +352,10 @@ async def test_idle_and_slow_connections_are_bounded(
         await until(lambda: door(cluster).refused["crowd"] >= 200 - endpoint.HANDSHAKES_MAX)
         assert len(door(cluster)._handshakes) <= endpoint.HANDSHAKES_MAX
         # The door is open meanwhile.
-        (given,) = await talk(cluster, blind_context(), RootRequest(), answers=1)
+        (given,) = await talk(cluster, unverified_context(), RootRequest(), answers=1)
         assert isinstance(given, RootResponse)
         monkeypatch.setattr(connection, "HANDSHAKE_S", 1.5)
-        stream = await call(cluster, blind_context())
+        stream = await call(cluster, unverified_context())
         with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
             with trio.fail_after(WAIT_S):
                 for byte in a_frame(wire.encode(Hello("x" * 500))):

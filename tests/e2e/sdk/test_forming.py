@@ -18,7 +18,7 @@ import pyswarm
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork
 from pyswarm.ca import RootCA
 from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import blind_context
+from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, Role
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.runtime.tls.credentials import Credentials
@@ -295,7 +295,7 @@ async def test_the_proof_is_bound_to_the_tls_session(tmp_path: Path) -> None:
         async with AsyncExitStack() as stack:
             front = stack.enter_context(Channel(tcp, own.server_context(), server=True))
             onward = await trio.open_tcp_stream(host, int(port))
-            back = stack.enter_context(Channel(onward, blind_context()))
+            back = stack.enter_context(Channel(onward, unverified_context()))
             await front.handshake()
             await back.handshake()
             both = await stack.enter_async_context(trio.open_nursery())

@@ -22,7 +22,7 @@ from pyswarm.control import failover
 from pyswarm.control.frames import MAGIC, VERSION, Frames
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, blind_context, derive_keys
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model import Identity, Role
 from pyswarm.runtime.tls.credentials import Credentials
@@ -47,7 +47,7 @@ async def running(root, addrs, **options):
 
 
 async def dial(addr):
-    context = blind_context()
+    context = unverified_context()
     context.set_alpn_protocols([CONTROL_PROTOCOL])
     channel = Channel(await trio.open_tcp_stream("127.0.0.1", split(addr).port), context)
     await channel.handshake()

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 
 
 async def test_background_error_is_raised_without_a_group() -> None:
     with pytest.raises(KeyError):
-        async with beside(trio.sleep_forever):
+        async with run_alongside(trio.sleep_forever):
             raise KeyError
 
 
@@ -24,6 +24,6 @@ async def test_cancellation_suppresses_a_concurrent_error() -> None:
             raise KeyError
 
     with trio.move_on_after(0) as scope:
-        async with beside(fail):
+        async with run_alongside(fail):
             await trio.sleep_forever()
     assert scope.cancelled_caught

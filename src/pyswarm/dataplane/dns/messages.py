@@ -52,7 +52,7 @@ class DnsQuestion:
     record: DNSRecord = attrs.field(repr=False)
 
 
-class Refusal(Exception):
+class DnsError(Exception):
     """Raised for a question that gets an error code only. ``reply`` is that answer, or b"" if none
     is sent."""
 
@@ -62,22 +62,22 @@ class Refusal(Exception):
 
 
 def parse_question(data: bytes) -> DnsQuestion:
-    """Parse the question in a message. Raises :class:`Refusal` if it cannot be answered."""
+    """Parse the question in a message. Raises :class:`DnsError` if it cannot be answered."""
     if len(data) < HEAD_BYTES or data[2] & _ANSWER_BIT:
-        raise Refusal  # answering an answer could start an endless loop
+        raise DnsError  # answering an answer could start an endless loop
     if data[2] >> 3 & 15 != _QUERY:
-        raise Refusal(encode_error(data, "NOTIMP"))
+        raise DnsError(encode_error(data, "NOTIMP"))
     counts = [int.from_bytes(data[at : at + 2], "big") for at in (4, 6, 8, 10)]
     if len(data) > QUESTION_BYTES_MAX or counts[:3] != [1, 0, 0]:
-        raise Refusal(encode_error(data, "FORMERR"))
+        raise DnsError(encode_error(data, "FORMERR"))
     try:
         record = DNSRecord.parse(data)
         name = str(record.q.qname)
     except (DNSError, ValueError):
-        raise Refusal(encode_error(data, "FORMERR")) from None
+        raise DnsError(encode_error(data, "FORMERR")) from None
     if record.q.qclass not in (_INTERNET, _ANY):
-        raise Refusal(encode_error(data, "REFUSED"))
-    sizes = [one.rclass for one in record.ar if one.rtype == QTYPE.OPT]
+        raise DnsError(encode_error(data, "REFUSED"))
+    sizes = [extra.rclass for extra in record.ar if extra.rtype == QTYPE.OPT]
     size = min(max(sizes[0], PLAIN_BYTES_MAX), UDP_BYTES_MAX) if sizes else PLAIN_BYTES_MAX
     return DnsQuestion(name, str(QTYPE.get(record.q.qtype)), size, record)
 
@@ -107,11 +107,11 @@ def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation:
     records = (answer.records[first:] + answer.records[:first])[:RECORDS_MAX]
     reply.add_answer(*_resource_records(records, question))
     reply.add_ar(*_resource_records(answer.more[:RECORDS_MAX], question))
-    if any(one.rtype == QTYPE.OPT for one in asked.ar):
+    if any(record.rtype == QTYPE.OPT for record in asked.ar):
         reply.add_ar(EDNS0(udp_len=UDP_BYTES_MAX))
     data = bytes(reply.pack())
     if len(data) > size and answer.more:
-        reply.ar = [one for one in reply.ar if one.rtype == QTYPE.OPT]
+        reply.ar = [record for record in reply.ar if record.rtype == QTYPE.OPT]
         data = bytes(reply.pack())
     if len(data) > size:
         reply.header.tc = 1
@@ -132,8 +132,8 @@ def _truncate(reply: DNSRecord, size: int) -> bytes:
 
 def _resource_records(records: Iterable[Record], question: DnsQuestion) -> Iterable[RR]:
     asked = question.name.rstrip(".").lower()
-    for one in records:
-        name = question.record.q.qname if one.name == asked else DNSLabel(one.name)
-        data = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(one.kind)
-        value = data(one.value) if data is not None else SRV(0, 0, one.port, one.value)
-        yield RR(name, getattr(QTYPE, one.kind), ttl=TTL_S, rdata=value)
+    for record in records:
+        name = question.record.q.qname if record.name == asked else DNSLabel(record.name)
+        data = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(record.kind)
+        value = data(record.value) if data is not None else SRV(0, 0, record.port, record.value)
+        yield RR(name, getattr(QTYPE, record.kind), ttl=TTL_S, rdata=value)

@@ -66,7 +66,7 @@ def is_address(text: str) -> bool:
 
 
 def _number(options: Iterable[str], name: str, default: int, most: int) -> int:
-    found = [one.partition(":")[2] for one in options if one.startswith(f"{name}:")]
+    found = [option.partition(":")[2] for option in options if option.startswith(f"{name}:")]
     return min(max(int(found[-1]), 1), most) if found and found[-1].isdecimal() else default
 
 

@@ -17,7 +17,7 @@ import trio
 
 from pyswarm.dataplane.dns import messages
 from pyswarm.dataplane.dns.forwarder import Forwarder, read_message
-from pyswarm.dataplane.dns.messages import TCP_BYTES_MAX, DnsQuestion, Refusal
+from pyswarm.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
 from pyswarm.ioutil import fork
 from pyswarm.network import Answer, Asker, Names, answer as answer_of
 
@@ -70,7 +70,7 @@ class NameServer:
             return data[:2] + known
         try:
             question = messages.parse_question(data)
-        except Refusal as refusal:
+        except DnsError as refusal:
             return refusal.reply
         found = answer_of(self._names, asker, question.name, question.kind)
         if found is None:
@@ -102,7 +102,9 @@ class NameServer:
         """Return whether all of the asker's networks are internal. The view never has the ingress
         network, which gives a task a route to the outside."""
         known = [self._names.view.networks.get(id) for id in asker.networks]
-        return bool(known) and all(one is not None and one.network.spec.internal for one in known)
+        return bool(known) and all(
+            attachment is not None and attachment.network.spec.internal for attachment in known
+        )
 
     # -- UDP
 

@@ -23,7 +23,7 @@ def drain(
     notice, deadline = loop.now + min(NOTICE_S, limit), loop.now + limit
 
     def poll() -> None:
-        is_busy = any(loop.now - one.last_active_at < QUIET_S for one in relays())
+        is_busy = any(loop.now - relay.last_active_at < QUIET_S for relay in relays())
         if loop.now >= deadline or (loop.now >= notice and not is_busy):
             done()
         else:

@@ -63,10 +63,10 @@ class LoopbackProxies:
             self._wildcard_ports.pop(id, None)
         elif kind == "member" and network is not None and id in network.members:
             member = network.members[id]
-            found = [one for one in member.ports if one.name == WIDE]
+            found = [port for port in member.ports if port.name == WIDE]
             if found:
                 ports = self._wildcard_ports.setdefault(member.service_id, {})
-                ports.update({Port(str(one.protocol), one.target_port): None for one in found})
+                ports.update({Port(str(port.protocol), port.target_port): None for port in found})
 
     # -- in the mesh's thread
 

@@ -39,10 +39,10 @@ from pyswarm.dataplane.mesh.proxy import (
     occupies,
 )
 from pyswarm.dataplane.mesh.relay import Relay
-from pyswarm.dataplane.mesh.sockets import HostPort
+from pyswarm.dataplane.mesh.sockets import SocketAddress
 from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
-from pyswarm.dataplane.mesh.tunnels import Tunnels
+from pyswarm.dataplane.mesh.tunnels import TunnelPool
 from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
@@ -92,9 +92,9 @@ def published_at(host: str) -> tuple[str, ...]:
 def _ingress_ports(task: Task) -> dict[Port, int]:
     """Return the ports that the mesh publishes for a task, each with its target port."""
     return {
-        Port(str(one.protocol), one.published_port): one.target_port
-        for one in (task.endpoint.ports if task.endpoint is not None else ())
-        if one.publish_mode is PublishMode.INGRESS
+        Port(str(port.protocol), port.published_port): port.target_port
+        for port in (task.endpoint.ports if task.endpoint is not None else ())
+        if port.publish_mode is PublishMode.INGRESS
     }
 
 
@@ -143,7 +143,7 @@ class Mesh:
         )
         self._pending_lookups: dict[tuple[str, StreamRequest], list[Found]] = {}
         """Callbacks that wait for a task's address; used only in the loop's thread."""
-        self._tunnels: Tunnels | None = None
+        self._tunnels: TunnelPool | None = None
         self._loop: PollLoop | None = None
         self._deferred: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         """Calls that wait until the loop can be started."""
@@ -194,17 +194,22 @@ class Mesh:
         """Forward the ports that a task publishes on its own node alone to its network namespace.
         Return them with their numbers; :meth:`withdraw` closes them."""
         found: list[PortConfig] = []
-        for one in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
-            if one.publish_mode is not PublishMode.HOST or one.protocol is Transport.SCTP:
+        for published in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
+            if (
+                published.publish_mode is not PublishMode.HOST
+                or published.protocol is Transport.SCTP
+            ):
                 continue
             number = (
-                one.published_port or self._previous_port(task, one) or free_port(str(one.protocol))
+                published.published_port
+                or self._previous_port(task, published)
+                or free_port(str(published.protocol))
             )
-            found.append(attrs.evolve(one, published_port=number))
-            port = Port(str(one.protocol), number)
-            target = Target(task.id, self._agent.node_id, "", one.target_port)
+            found.append(attrs.evolve(published, published_port=number))
+            port = Port(str(published.protocol), number)
+            target = Target(task.id, self._agent.node_id, "", published.target_port)
             forward = self._on_host.get(port) or Forward(
-                task.service_id, task.service_name, one.target_port
+                task.service_id, task.service_name, published.target_port
             )
             self._set_host_targets(port, forward, (*forward.targets, target))
         return tuple(found)
@@ -212,16 +217,16 @@ class Mesh:
     def _previous_port(self, task: Task, port: PortConfig) -> int:
         """Return the number that this node chose for a task's port before it restarted, or 0."""
         status = self._agent.status(task.id)
-        for one in status.ports if status is not None else ():
-            if one.published_port and attrs.evolve(one, published_port=0) == port:
-                return one.published_port
+        for reported in status.ports if status is not None else ():
+            if reported.published_port and attrs.evolve(reported, published_port=0) == port:
+                return reported.published_port
         return 0
 
     def withdraw(self, task_id: str) -> None:
         """Close the ports that an ended task published on this node, unless another task has them
         too."""
         for port, forward in tuple(self._on_host.items()):
-            left = tuple([one for one in forward.targets if one.task_id != task_id])
+            left = tuple([target for target in forward.targets if target.task_id != task_id])
             if left != forward.targets:
                 self._set_host_targets(port, forward, left)
 
@@ -270,7 +275,7 @@ class Mesh:
         task = self._agent.task(task_id)
         if self._loop is None or self._token is None or task is None or task.endpoint is None:
             return
-        if not any(one.publish_mode is PublishMode.INGRESS for one in task.endpoint.ports):
+        if not any(port.publish_mode is PublishMode.INGRESS for port in task.endpoint.ports):
             return
         over = trio.Event()
         with trio.move_on_after(limit):
@@ -345,7 +350,7 @@ class Mesh:
             loop = self._loop = PollLoop("pyswarm mesh", self._networks.open_socket)
         except OSError:
             return False
-        self._tunnels = Tunnels(loop, self)
+        self._tunnels = TunnelPool(loop, self)
         loop.start()
         for function, args in self._deferred:
             loop.post(function, *args)
@@ -395,7 +400,7 @@ class Mesh:
 
         drain(self._loop, relays, limit, done)
 
-    def _finish_lookup(self, asked: tuple[str, StreamRequest], place: HostPort | None) -> None:
+    def _finish_lookup(self, asked: tuple[str, StreamRequest], place: SocketAddress | None) -> None:
         for found in self._pending_lookups.pop(asked):
             found(place)
 
@@ -463,7 +468,7 @@ class Mesh:
             self._loop.post(opened, channel)
 
     async def _find(self, peer: str, wanted: StreamRequest) -> None:
-        place: HostPort | None = None
+        place: SocketAddress | None = None
         port = self._published_port(wanted, is_own=not peer)
         if port is None and not self._shares_network(peer, wanted):
             pass  # other nodes reach only published ports, and tasks on their own networks
@@ -483,16 +488,20 @@ class Mesh:
         """Return whether the task is on a network of the node that asks."""
         task = self._agent.task(wanted.task_id)
         known = self._loopback_proxies.view.networks
-        found = [known.get(one.network_id) for one in task.networks] if task is not None else []
-        return any(one is not None and (not peer or peer in one.members) for one in found)
+        found = (
+            [known.get(network.network_id) for network in task.networks] if task is not None else []
+        )
+        return any(
+            network is not None and (not peer or peer in network.members) for network in found
+        )
 
     def _published_port(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
         task = self._agent.task(wanted.task_id)
         ports = task.endpoint.ports if task is not None and task.endpoint is not None else ()
-        for one in ports:
-            is_wanted = (one.target_port, str(one.protocol)) == (wanted.port, wanted.protocol)
-            if is_wanted and (is_own or one.publish_mode is PublishMode.INGRESS):
-                return one
+        for port in ports:
+            is_wanted = (port.target_port, str(port.protocol)) == (wanted.port, wanted.protocol)
+            if is_wanted and (is_own or port.publish_mode is PublishMode.INGRESS):
+                return port
         return None
 
     def _report_taken(self, port: Port, error: str, hint: str) -> None:

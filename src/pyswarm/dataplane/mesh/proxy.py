@@ -15,10 +15,10 @@ from typing import ClassVar, Protocol
 
 from pyswarm.dataplane.host_ports import is_own_address
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.sockets import HostPort, open_port
+from pyswarm.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.env import Rng, system_entropy
-from pyswarm.ioutil.addresses import is_here
+from pyswarm.ioutil.addresses import is_local_address
 from pyswarm.network import Balancer, Forward, Port, Target
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
@@ -31,7 +31,7 @@ REBIND_S = 5.0  # the pause before a port that another program has is tried agai
 
 PORT_TAKEN_HINT = "other nodes serve the port; stop what has it here, or publish another one"
 
-Found = Callable[[HostPort | None], None]
+Found = Callable[[SocketAddress | None], None]
 
 
 class ProxyCallbacks(Protocol):
@@ -70,10 +70,10 @@ class ProxyCallbacks(Protocol):
         ...
 
 
-def occupies(place: HostPort, port: Port) -> bool:
+def occupies(place: SocketAddress, port: Port) -> bool:
     """Return whether a task that listens at ``place`` has bound the host's published port."""
     host, number = place
-    return number == port.number and not is_own_address(host) and is_here(host)
+    return number == port.number and not is_own_address(host) and is_local_address(host)
 
 
 class Proxy(ABC):
@@ -116,7 +116,7 @@ class Proxy(ABC):
         self._expects_task = expects_task
         self.forward = forward
         self.balancer.use(forward.targets)
-        self._keep_only({one.task_id for one in forward.targets})
+        self._keep_only({target.task_id for target in forward.targets})
         self._open_soon()
 
     def close(self) -> None:
@@ -179,7 +179,7 @@ class Proxy(ABC):
     def _open_after_task_listens(self, began: float) -> None:
         """Open the port when a task of this node listens elsewhere. Without other nodes there is
         nobody else to forward to, so the task may take as long as it needs."""
-        here = [one for one in self.forward.targets if self.callbacks.is_here(one)]
+        here = [target for target in self.forward.targets if self.callbacks.is_here(target)]
         waited = self.loop.now - began
         if self._listeners or self.is_closed or (self.callbacks.is_standalone and not here):
             self._is_opening = False
@@ -188,7 +188,7 @@ class Proxy(ABC):
             self.open()
             return
 
-        def found(place: HostPort | None) -> None:
+        def found(place: SocketAddress | None) -> None:
             if place is None:
                 pause = min(max(RETRY_S, waited / 20), REBIND_S)
                 self.loop.call_later(pause, lambda: self._open_after_task_listens(began))

@@ -248,7 +248,7 @@ class Relay:
         """Return whether the relay was idle, or one side has not read, for too long."""
         loop = self.loop
         stall = CONGESTED_STALL_S if loop.is_congested else STALL_S
-        if any(one.unsent and loop.now - one.since > stall for one in (self.client, self.task)):
+        if any(end.unsent and loop.now - end.since > stall for end in (self.client, self.task)):
             return True
         return loop.now - self.last_active_at > (CROWDED_IDLE_S if loop.is_full else IDLE_S)
 

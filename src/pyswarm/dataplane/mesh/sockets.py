@@ -26,7 +26,7 @@ BACKLOG = 4096  # clients that the kernel queues until they are accepted
 
 _UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
-HostPort = tuple[str, int]  # an address and a port
+SocketAddress = tuple[str, int]  # an address and a port
 
 Done = Callable[[socket.socket | None], None]
 
@@ -75,7 +75,7 @@ def _bind(sock: socket.socket, host: str, port: int) -> None:
         sock.listen(BACKLOG)
 
 
-def connect(loop: PollLoop, target: HostPort, done: Done) -> None:
+def connect(loop: PollLoop, target: SocketAddress, done: Done) -> None:
     """Connect to ``target`` and call ``done`` with the socket, or with None if that fails."""
     try:
         sock, host = open_socket(loop, target[0], socket.SOCK_STREAM)

@@ -19,7 +19,7 @@ from pyswarm.dataplane.mesh.proxy import (
     ProxyCallbacks,
 )
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import HostPort, connect, disable_buffering
+from pyswarm.dataplane.mesh.sockets import SocketAddress, connect, disable_buffering
 from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.ioutil import fork
 from pyswarm.network import Port, Target
@@ -58,7 +58,7 @@ class TcpProxy(Proxy):
         is_published: bool = True,
     ) -> None:
         super().__init__(loop, callbacks, hosts, port, is_published=is_published)
-        self.places: dict[str, HostPort] = {}  # task of this node → where it listens
+        self.places: dict[str, SocketAddress] = {}  # task of this node → where it listens
         self.pending_clients: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
         self._is_busy = False  # whether accepting pauses because CALLS_MAX clients wait
@@ -81,8 +81,8 @@ class TcpProxy(Proxy):
         for _ in range(ACCEPTS_PER_EVENT):
             if len(self.pending_clients) >= PENDING_MAX:
                 self._is_busy = True
-                for one in self._listeners:
-                    self.loop.forget(one.fileno())
+                for sock in self._listeners:
+                    self.loop.forget(sock.fileno())
                 return
             if self.loop.is_full:
                 self._pause(listener, TOO_MANY_FILES, TOO_MANY_FILES_HINT)
@@ -131,7 +131,7 @@ class TcpProxy(Proxy):
         self.balancer.ended(self.relays.pop(relay))
 
     def _sweep(self) -> None:
-        for relay in [one for one in self.relays if one.is_stale()]:
+        for relay in [relay for relay in self.relays if relay.is_stale()]:
             relay.close()
         if not self.is_closed or self.relays:
             self.loop.call_later(SWEEP_S, self._sweep)
@@ -175,7 +175,7 @@ class PendingClient:
 
     # -- a task of this node
 
-    def _on_located(self, place: HostPort | None) -> None:
+    def _on_located(self, place: SocketAddress | None) -> None:
         assert self.target is not None
         if place is None:
             self._on_refused()

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import HostPort, connect
+from pyswarm.dataplane.mesh.sockets import SocketAddress, connect
 from pyswarm.dataplane.mesh.tunnel import (
     ANSWER_TIMEOUT_S,
     Answered,
@@ -23,7 +23,7 @@ from pyswarm.network import Target
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
 
-Found = Callable[[HostPort | None], None]
+Found = Callable[[SocketAddress | None], None]
 
 
 class TunnelCallbacks(Protocol):
@@ -38,13 +38,13 @@ class TunnelCallbacks(Protocol):
         ...
 
 
-class Tunnels:
+class TunnelPool:
     """All tunnels of this node, in both directions. Runs in the loop's thread."""
 
     def __init__(self, loop: PollLoop, node: TunnelCallbacks) -> None:
         self.loop = loop
         self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
-        self.places: dict[tuple[str, StreamRequest], HostPort] = {}
+        self.places: dict[tuple[str, StreamRequest], SocketAddress] = {}
         """Where those tasks listen, by the node that asks; cleared with every change of rules."""
         self._node = node
         self._by_node: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
@@ -132,7 +132,7 @@ class Tunnels:
             stream.tunnel.close()
             return
 
-        def found(place: HostPort | None) -> None:
+        def found(place: SocketAddress | None) -> None:
             if place is None:
                 self._answer(stream, peer, request, None)
                 return
@@ -148,7 +148,7 @@ class Tunnels:
         else:
             self._node.locate(request, found, peer=peer)
 
-    def _serve_datagrams(self, stream: TunnelStream, place: HostPort) -> None:
+    def _serve_datagrams(self, stream: TunnelStream, place: SocketAddress) -> None:
         way = connect_datagrams(self.loop, place, stream.send_datagram) if stream.is_open else None
         if way is None:
             stream.drop()
@@ -176,7 +176,7 @@ class Tunnels:
     # -- both
 
     def _sweep(self) -> None:
-        for relay in [one for one in self.relays if one.is_stale()]:
+        for relay in [relay for relay in self.relays if relay.is_stale()]:
             relay.close()
         for tunnel, kept in list(self._open.items()):
             if not tunnel.streams and self.loop.now - tunnel.since > kept:

@@ -16,7 +16,7 @@ from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, Proxy, ProxyCallbacks
-from pyswarm.dataplane.mesh.sockets import HostPort, open_socket
+from pyswarm.dataplane.mesh.sockets import SocketAddress, open_socket
 from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
@@ -147,7 +147,7 @@ class UdpProxy(Proxy):
 
     def _on_located(
         self,
-        place: HostPort | None,
+        place: SocketAddress | None,
         flow: Flow,
         answer: Callable[[bytes], None],
         lost: Callable[[], None],
@@ -173,7 +173,7 @@ class UdpProxy(Proxy):
 
 
 def connect_datagrams(
-    loop: PollLoop, place: HostPort, answer: Callable[[bytes], None]
+    loop: PollLoop, place: SocketAddress, answer: Callable[[bytes], None]
 ) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
     """Return functions that send to a task of this host and that end the flow, or None. ``answer``
     receives the task's datagrams.

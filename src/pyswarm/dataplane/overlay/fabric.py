@@ -107,17 +107,17 @@ class Fabric:
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
         the same call may be repeated."""
-        balances = [[one for one in some if isinstance(one, Balance)] for some in (gone, new)]
+        balances = [[item for item in some if isinstance(item, Balance)] for some in (gone, new)]
         filters.apply(filters.balancer_script(*balances))
         forget_flows(*balances)
-        replaced = [one.network_id for one in new if isinstance(one, Segment)]
-        for one in gone:
-            if isinstance(one, Segment):
-                self._remove_segment(one, keeps_bridge=one.network_id in replaced)
+        replaced = [added.network_id for added in new if isinstance(added, Segment)]
+        for rule in gone:
+            if isinstance(rule, Segment):
+                self._remove_segment(rule, keeps_bridge=rule.network_id in replaced)
             else:
-                self._remove(one)
-        for one in new:
-            self._add(one)
+                self._remove(rule)
+        for rule in new:
+            self._add(rule)
 
     def bridge_of(self, network_id: str) -> str:
         """Return the name of a network's bridge, or "" if this node does not have the network."""
@@ -140,23 +140,23 @@ class Fabric:
     def plug(self, namespace: int, plugs: Iterable[TaskInterface]) -> list[int]:
         """Add interfaces to a task's namespace; return the indexes of their other ends here."""
         plugs, ports = tuple(plugs), []
-        for one in plugs:
+        for plug in plugs:
             self._ports += 1
             name = f"p{self._ports}"
-            mtu = one.mtu or self._mtus[one.bridge]
-            peer = {"ifname": one.name, "net_ns_fd": namespace, "address": one.mac, "mtu": mtu}
+            mtu = plug.mtu or self._mtus[plug.bridge]
+            peer = {"ifname": plug.name, "net_ns_fd": namespace, "address": plug.mac, "mtu": mtu}
             self.links.link("add", ifname=name, kind="veth", mtu=mtu, peer=peer)
             index = self._index(name)
             ports.append(index)
-            self.links.link("set", index=index, master=self._indexes[one.bridge], state="up")
-            if one.is_isolated:
+            self.links.link("set", index=index, master=self._indexes[plug.bridge], state="up")
+            if plug.is_isolated:
                 self.links.brport("set", index=index, isolated=1)
         with namespaces.inside(namespace):
             namespaces.set_sysctls(TASK_SETTINGS)
             with IPRoute() as links:
                 links.link("set", index=1, state="up")
-                for one in plugs:
-                    _configure(links, one)
+                for plug in plugs:
+                    _configure(links, plug)
         return ports
 
     def clear(self, namespace: int, name: str = "") -> list[str]:
@@ -282,10 +282,10 @@ class Fabric:
     def _host_mtu(self, links: IPRoute, host: str) -> int:
         """Return the MTU of the interface with this address, or else of the default route."""
         found = [
-            one.get("index") for one in dump_consistently(lambda: links.get_addr(address=host))
+            info.get("index") for info in dump_consistently(lambda: links.get_addr(address=host))
         ]
         if not found:
-            found = [one.get("oif") for one in dump_consistently(links.get_default_routes)]
+            found = [route.get("oif") for route in dump_consistently(links.get_default_routes)]
         for index in found:
             if index:
                 return int(links.get_links(index)[0].get("mtu"))
@@ -319,7 +319,7 @@ def _tunnel(segment: Segment) -> str:
 def _configure(links: IPRoute, plug: TaskInterface) -> None:
     """Configure the task's end of an interface, from within its namespace."""
     index = links.link_lookup(ifname=plug.name)[0]
-    if any(":" in one for one in plug.addresses):  # Docker disables IPv6 in its namespaces
+    if any(":" in address for address in plug.addresses):  # Docker disables IPv6 in its namespaces
         own = f"ipv6/conf/{plug.name}"
         namespaces.set_sysctls({f"{own}/accept_dad": "0", f"{own}/disable_ipv6": "0"})
     for address in plug.addresses:

@@ -53,26 +53,26 @@ another: only connections to virtual IPs are forwarded, within their network."""
 def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
     """Return the script that removes the virtual IPs ``gone`` and adds or replaces ``new``."""
     lines: list[str] = []
-    kept = {one.address for one in new}
-    for one in gone:
-        if one.address not in kept:
-            table, chain = _map_and_chain(one.address)
+    kept = {added.address for added in new}
+    for rule in gone:
+        if rule.address not in kept:
+            table, chain = _map_and_chain(rule.address)
             lines += [  # added first, since an earlier attempt may have removed them already
                 f"add chain inet pyswarm {chain}",
-                f"add element inet pyswarm {table} {{ {one.address} : goto {chain} }}",
-                f"delete element inet pyswarm {table} {{ {one.address} }}",
+                f"add element inet pyswarm {table} {{ {rule.address} : goto {chain} }}",
+                f"delete element inet pyswarm {table} {{ {rule.address} }}",
                 f"flush chain inet pyswarm {chain}",
                 f"delete chain inet pyswarm {chain}",
             ]
-    for one in new:
-        table, chain = _map_and_chain(one.address)
+    for rule in new:
+        table, chain = _map_and_chain(rule.address)
         lines += [f"add chain inet pyswarm {chain}", f"flush chain inet pyswarm {chain}"]
-        if one.targets:
+        if rule.targets:
             family = "ip" if table == "services4" else "ip6"
-            turns = ", ".join(f"{number} : {to}" for number, to in enumerate(one.targets))
-            choice = f"numgen inc mod {len(one.targets)} map {{ {turns} }}"
+            turns = ", ".join(f"{number} : {to}" for number, to in enumerate(rule.targets))
+            choice = f"numgen inc mod {len(rule.targets)} map {{ {turns} }}"
             lines.append(f"add rule inet pyswarm {chain} dnat {family} to {choice}")
-        lines.append(f"add element inet pyswarm {table} {{ {one.address} : goto {chain} }}")
+        lines.append(f"add element inet pyswarm {table} {{ {rule.address} : goto {chain} }}")
     return "\n".join(lines)
 
 

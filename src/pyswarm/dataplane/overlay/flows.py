@@ -20,17 +20,17 @@ from pyswarm.network.overlay import Balance
 def forget_flows(gone: Iterable[Balance], new: Iterable[Balance]) -> None:
     """Remove the connections to targets that ``new`` no longer has, in the calling thread's
     namespace."""
-    now = {one.address: one for one in new}
+    now = {added.address: added for added in new}
     closed: dict[str, bool] = {}
-    for one in gone:
-        after = now.get(one.address, Balance(one.network_id, one.address))
-        for target in (*one.targets, *one.leaving):
+    for rule in gone:
+        after = now.get(rule.address, Balance(rule.network_id, rule.address))
+        for target in (*rule.targets, *rule.leaving):
             if target not in after.targets:
                 closed[target] = target not in after.leaving
     families = {socket.AF_INET: ".", socket.AF_INET6: ":"}
     for family, mark in families.items():
         if any(mark in target for target in closed):
-            _forget(family, {one: ended for one, ended in closed.items() if mark in one})
+            _forget(family, {target: ended for target, ended in closed.items() if mark in target})
 
 
 def _forget(family: int, targets: dict[str, bool]) -> None:

@@ -76,10 +76,12 @@ class Gateway:
 
     def exempt_from_tracking(self, ports: Iterable[int]) -> None:
         """Exempt packets between hosts to these UDP ports from connection tracking."""
-        new = [one for one in dict.fromkeys(ports) if one not in self._untracked_ports]
+        new = [port for port in dict.fromkeys(ports) if port not in self._untracked_ports]
         if new:
             with namespaces.inside(self._fabric.host):
-                filters.apply("\n".join(filters.notrack_script(self.name, one) for one in new))
+                filters.apply(
+                    "\n".join(filters.notrack_script(self.name, address) for address in new)
+                )
             self._untracked_ports.update(dict.fromkeys(new))
 
     def close(self) -> None:

@@ -22,10 +22,10 @@ def configured_pools(environment: Mapping[str, str]) -> tuple[IPv4Network, ...]:
     if not text:
         return POOLS
     try:
-        pools = tuple(IPv4Network(one.strip()) for one in text.split(","))
+        pools = tuple(IPv4Network(part.strip()) for part in text.split(","))
     except ValueError:
         pools = ()
-    if not pools or not all(CATCH_ALL_PREFIX <= one.prefixlen <= PREFIX for one in pools):
+    if not pools or not all(CATCH_ALL_PREFIX <= pool.prefixlen <= PREFIX for pool in pools):
         raise InvalidArgument(
             f"{POOL_VARIABLE} must list IPv4 ranges from /{CATCH_ALL_PREFIX} to /{PREFIX}, not "
             f"{text!r}",
@@ -42,14 +42,14 @@ def free_subnet(
 
     Raises ``OSError`` if every subnet overlaps ``used``.
     """
-    known = [one for one in used if one.prefixlen >= CATCH_ALL_PREFIX]
-    sites = [one.supernet(new_prefix=min(one.prefixlen, SITE_PREFIX)) for one in known]
+    known = [network for network in used if network.prefixlen >= CATCH_ALL_PREFIX]
+    sites = [network.supernet(new_prefix=min(network.prefixlen, SITE_PREFIX)) for network in known]
     for avoided in (sites, known):
         for pool in pools:
             blocks = list(pool.subnets(new_prefix=PREFIX))
             first = seed % len(blocks)
             for block in blocks[first:] + blocks[:first]:
-                if not any(block.overlaps(one) for one in avoided):
+                if not any(block.overlaps(network) for network in avoided):
                     return block
     raise OSError(
         f"no /{PREFIX} is free in {', '.join(map(str, pools))} for the link between this host and "

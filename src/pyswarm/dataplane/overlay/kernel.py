@@ -62,9 +62,9 @@ class Kernel:
         """Apply a difference between rules."""
         self._fabric.apply(gone, new)
         self._gateway.exempt_from_tracking(
-            one.port
-            for one in new
-            if isinstance(one, Tunnels) or (isinstance(one, Segment) and not one.is_encrypted)
+            rule.port
+            for rule in new
+            if isinstance(rule, Tunnels) or (isinstance(rule, Segment) and not rule.is_encrypted)
         )
 
     def plug_of(
@@ -92,7 +92,7 @@ class Kernel:
         try:
             taken = self._fabric.clear(own) if namespace is not None else []
             names = (name for number in count() if (name := f"eth{number}") not in taken)
-            plugs = [attrs.evolve(one, name=next(names)) for one in plugs]
+            plugs = [attrs.evolve(plug, name=next(names)) for plug in plugs]
             last = self._gateway.plug(
                 next(names), address, has_default_route=has_default_route, more=other
             )

@@ -43,10 +43,10 @@ class Pings:
     def take_replies(self) -> dict[str, None]:
         """Return the addresses that have answered since the last call."""
         found: dict[str, None] = {}
-        for one in self._sockets.values():
+        for sock in self._sockets.values():
             while True:
                 try:
-                    found[one.recvfrom(64)[1][0]] = None
+                    found[sock.recvfrom(64)[1][0]] = None
                 except BlockingIOError:
                     break
                 except OSError:
@@ -55,5 +55,5 @@ class Pings:
 
     def close(self) -> None:
         """Close the sockets."""
-        for one in self._sockets.values():
-            one.close()
+        for sock in self._sockets.values():
+            sock.close()

@@ -26,7 +26,7 @@ from pyswarm.dataplane.overlay import filters, keys, namespaces
 from pyswarm.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
-from pyswarm.ioutil.thread import OwnThread
+from pyswarm.ioutil.thread import DedicatedThread
 from pyswarm.model import Network, Task
 from pyswarm.model.session import is_loopback
 from pyswarm.network import NetworksView, difference, overlay_rules
@@ -110,7 +110,7 @@ class TaskNetworks:
         self._leader_responded = trio.Event()
         self._leader_sends_networks: bool | None = None
         """Whether the leader's version sends networks; None before its first message."""
-        self._thread = OwnThread("pyswarm networks")
+        self._thread = DedicatedThread("pyswarm networks")
         self._kernel: Kernel | None = None
         self._opening = trio.Lock()
         self._key = ""  # the private key, if this kernel has WireGuard
@@ -157,7 +157,11 @@ class TaskNetworks:
         found = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
         for network in self._view.networks.values():
             for id in network.lost & network.nodes.keys():
-                if any(one.takes_traffic for one in network.members.values() if one.node_id == id):
+                if any(
+                    member.takes_traffic
+                    for member in network.members.values()
+                    if member.node_id == id
+                ):
                     peer = network.nodes[id]
                     found.append(
                         f"its networks do not reach {peer.host} at UDP port {peer.vxlan_port}"
@@ -166,19 +170,19 @@ class TaskNetworks:
 
     def wants_host(self, task: Task) -> bool:
         """Return whether the task's service uses the host's network (``--network host``)."""
-        ids = [one.id for one in self._agent.networks if one.spec.driver == "host"]
-        return any(one.network_id in ids for one in task.networks)
+        ids = [network.id for network in self._agent.networks if network.spec.driver == "host"]
+        return any(network.network_id in ids for network in task.networks)
 
     def local_networks(self, task: Task) -> tuple[Network, ...]:
         """Return the task's node-local networks, except ``host``."""
-        ids = [one.network_id for one in task.networks if not one.addresses]
-        known = {one.id: one for one in self._agent.networks} if ids else {}
+        ids = [network.network_id for network in task.networks if not network.addresses]
+        known = {network.id: network for network in self._agent.networks} if ids else {}
         return tuple([known[id] for id in ids if id in known and known[id].spec.driver != "host"])
 
     async def is_for(self, task: Task) -> bool:
         """Return whether a task gets its own namespace: it has an address on a swarm's network, and
         the leader's version sends that network's members. Waits for the leader's first message."""
-        if not self.is_on or not any(one.addresses for one in task.networks):
+        if not self.is_on or not any(network.addresses for network in task.networks):
             return False
         while self._leader_sends_networks is None:
             await self._leader_responded.wait()
@@ -264,7 +268,7 @@ class TaskNetworks:
         self._thread.stop()
 
     async def _follow(self) -> None:
-        doubtful: dict[Subject, tuple[Rule, ...]] = {}
+        unconfirmed: dict[Subject, tuple[Rule, ...]] = {}
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
@@ -272,9 +276,11 @@ class TaskNetworks:
             wanted = overlay_rules(
                 self._view, self._agent.node_id, touched, encrypts=bool(self._key)
             )
-            gone, new = difference(self.rules, wanted, doubtful)
+            gone, new = difference(self.rules, wanted, unconfirmed)
             if gone or new:
-                self._leaving = frozenset([one.network_id for one in gone if type(one) is Segment])
+                self._leaving = frozenset(
+                    [rule.network_id for rule in gone if type(rule) is Segment]
+                )
                 try:
                     kernel = await self._ensure_kernel()
                     await self._thread.run(kernel.apply, gone, new)
@@ -284,15 +290,18 @@ class TaskNetworks:
                     self._notify_waiters()
                     if not self.is_on:
                         return
-                    for one, rules in wanted.items():
-                        doubtful[one] = (*doubtful.get(one, self.rules.get(one, ())), *rules)
+                    for changed, rules in wanted.items():
+                        unconfirmed[changed] = (
+                            *unconfirmed.get(changed, self.rules.get(changed, ())),
+                            *rules,
+                        )
                     self._touched = {**touched, **self._touched}
                     await trio.sleep(RETRY_S)
                     self._changed.set()
                     continue
-            doubtful.clear()
+            unconfirmed.clear()
             self.rules.update(wanted)
-            for subject in [one for one, rules in wanted.items() if not rules]:
+            for subject in [subject for subject, rules in wanted.items() if not rules]:
                 del self.rules[subject]
             self._leaving, self._refusal = frozenset(), ""
             self._notify_waiters()
@@ -311,7 +320,9 @@ class TaskNetworks:
                 continue
             there = kernel.pings.take_replies()
             # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
-            nodes = {id: one for id, one in self._view.nodes().items() if not is_loopback(one.host)}
+            nodes = {
+                id: node for id, node in self._view.nodes().items() if not is_loopback(node.host)
+            }
             nodes.pop(self._agent.node_id, None)
             before = reach.lost
             turn = reach.turn(nodes, [id for id, address in asked.items() if address in there])
@@ -335,13 +346,13 @@ class TaskNetworks:
 
     def _peers(self) -> list[str]:
         """Return the hosts of the managers, and of the nodes that share a network with this one."""
-        managers = [one.addr.rpartition(":")[0] for one in self._agent.managers]
-        return [*managers, *(one.host for one in self._view.nodes().values())]
+        managers = [manager.addr.rpartition(":")[0] for manager in self._agent.managers]
+        return [*managers, *(node.host for node in self._view.nodes().values())]
 
     async def wait_known(self, task: Task) -> None:
         """Wait until all networks of a task are in force here."""
-        for one in task.networks:
-            view = self._view.networks.get(one.network_id)
+        for network in task.networks:
+            view = self._view.networks.get(network.network_id)
             if view is not None and view.network.is_encrypted and not self._key:
                 name = view.network.spec.name
                 raise TaskRejected(
@@ -349,7 +360,11 @@ class TaskNetworks:
                 )
         names: list[str] = []
         with trio.move_on_after(KNOWN_WITHIN_S):
-            while names := [one.network_id for one in task.networks if not self._is_ready(one)]:
+            while names := [
+                attachment.network_id
+                for attachment in task.networks
+                if not self._is_ready(attachment)
+            ]:
                 if self._refusal:
                     view = self._view.networks.get(names[0])
                     name = names[0] if view is None else view.network.spec.name
@@ -363,31 +378,33 @@ class TaskNetworks:
     def _is_ready(self, attachment: Any) -> bool:
         id = attachment.network_id
         rules = self.rules.get((id, "network", id), ())
-        is_here = id not in self._leaving and any(isinstance(one, Segment) for one in rules)
+        is_here = id not in self._leaving and any(isinstance(rule, Segment) for rule in rules)
         return is_here or not attachment.addresses or self._is_ingress(id)
 
     def _is_ingress(self, network_id: str) -> bool:
-        found = [one for one in self._agent.networks if one.id == network_id]
-        return any(one.spec.ingress for one in found)
+        found = [network for network in self._agent.networks if network.id == network_id]
+        return any(network.spec.ingress for network in found)
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         """Add the interfaces of a task. Runs in the thread."""
         plugs: list[TaskInterface] = []
         networks: list[Network] = []
         other: list[str] = []
-        for one in task.networks:
-            known = self._view.networks.get(one.network_id)
+        for network in task.networks:
+            known = self._view.networks.get(network.network_id)
             if known is None:  # ingress, whose traffic arrives through the gateway
-                other += [f"{address.partition('/')[0]}/32" for address in one.addresses]
+                other += [f"{address.partition('/')[0]}/32" for address in network.addresses]
                 continue
             networks.append(known.network)
-            plain = [address.partition("/")[0] for address in one.addresses]
+            plain = [address.partition("/")[0] for address in network.addresses]
             addresses = tuple([with_prefix(known.network, address) for address in plain])
             name = f"eth{len(plugs)}"
-            plugs.append(kernel.plug_of(one.network_id, name, mac_of(plain[0]), addresses))
+            plugs.append(kernel.plug_of(network.network_id, name, mac_of(plain[0]), addresses))
         if task.spec.attachment is not None and namespace is not None:
             return _TaskAttachment(*kernel.plug_one(plugs[0], namespace))
-        has_default_route = bool(other) or not all(one.spec.internal for one in networks)
+        has_default_route = bool(other) or not all(
+            network_attachment.spec.internal for network_attachment in networks
+        )
         return _TaskAttachment(
             *kernel.plug(plugs, other, namespace, has_default_route=has_default_route)
         )

@@ -63,7 +63,7 @@ def enter(user_namespace: int) -> None:
 
 
 def run(script: str, given: "list[int]") -> None:
-    namespace = "".join(f"/proc/self/fd/{one}" for one in given)
+    namespace = "".join(f"/proc/self/fd/{fd}" for fd in given)
     env = {**os.environ, "LC_ALL": "C", "NAMESPACE": namespace}
     done = subprocess.run(
         ["sh", "-e"], input=script, env=env, pass_fds=given, capture_output=True, text=True
@@ -76,9 +76,9 @@ def open_sockets(kind: int, count: int) -> "list[int]":
     """Return sockets that can be bound to addresses which do not exist yet."""
     made = []
     for _ in range(count):
-        one = socket.socket(socket.AF_INET, kind)
-        one.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
-        made.append(one.detach())
+        sock = socket.socket(socket.AF_INET, kind)
+        sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        made.append(sock.detach())
     return made
 
 
@@ -106,7 +106,7 @@ def serve(connection: socket.socket) -> None:
             break
         (command, *words), made, error = json.loads(packet), [], ""
         if command == "guard":
-            guarded += [os.dup(one) for one in given]
+            guarded += [os.dup(fd) for fd in given]
         else:
             try:
                 made = handle_request(command, words, given, home)

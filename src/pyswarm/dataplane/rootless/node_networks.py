@@ -102,7 +102,7 @@ class NodeNetworks(overlay.TaskNetworks):
 
     async def is_for(self, task: Task) -> bool:
         ports = task.endpoint.ports if task.endpoint is not None else ()
-        is_open_here = any(one.publish_mode is PublishMode.HOST for one in ports)
+        is_open_here = any(port.publish_mode is PublishMode.HOST for port in ports)
         if self.is_on and self._forwards_host_ports and is_open_here:
             return True  # the node forwards these ports to the task's namespace
         return await super().is_for(task)
@@ -112,7 +112,7 @@ class NodeNetworks(overlay.TaskNetworks):
         if space is None:
             return await super().attach(task, namespace)
         with trio.move_on_after(KNOWN_WITHIN_S) as scope:
-            while any(self._is_unknown_network(one) for one in task.networks):
+            while any(self._is_unknown_network(network) for network in task.networks):
                 await self._applied.wait()
         if scope.cancelled_caught:
             raise TemporaryFailure("a network of the task is not known on this node yet")
@@ -149,8 +149,13 @@ class NodeNetworks(overlay.TaskNetworks):
     async def open_inside(self, task: Task, address: str, kind: int) -> socket.socket:
         """Open a socket in a task's namespace, to reach an address on one of its networks. Raises
         ``OSError`` for any other address, and if the task has ended."""
-        known = [self._view.networks.get(one.network_id) for one in task.networks]
-        subnets = [ip_network(ipam.subnet) for one in known if one for ipam in one.network.ipam]
+        known = [self._view.networks.get(network.network_id) for network in task.networks]
+        subnets = [
+            ip_network(ipam.subnet)
+            for attachment in known
+            if attachment
+            for ipam in attachment.network.ipam
+        ]
         if ":" in address or not any(ip_address(address) in subnet for subnet in subnets):
             raise OSError(f"{address} is on none of the task's networks")
         if task.id in self._plugged and self.space is not None:
@@ -199,16 +204,16 @@ class NodeNetworks(overlay.TaskNetworks):
                 space.forget(subnet)
         networks: list[tuple[str, str]] = []
         has_default_route = not task.networks
-        for one in task.networks:
-            known = self._view.networks.get(one.network_id)
+        for network in task.networks:
+            known = self._view.networks.get(network.network_id)
             has_default_route = (
                 has_default_route or known is None or not known.network.spec.internal
             )
             subnets = [ip_network(ipam.subnet) for ipam in known.network.ipam] if known else []
-            for text in one.addresses:
+            for text in network.addresses:
                 address = ip_address(text.partition("/")[0])
                 around = [str(subnet) for subnet in subnets if address in subnet]
                 if around and address.version == 4:
                     networks.append((str(address), around[0]))
-                    self._subnets[one.network_id] = (around[0],)
+                    self._subnets[network.network_id] = (around[0],)
         return space.plug(networks, has_default_route=has_default_route, existing=namespace)

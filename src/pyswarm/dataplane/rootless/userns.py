@@ -160,7 +160,7 @@ def missing() -> str:
     """Return what this host lacks for tasks' networks without root, or "" if nothing."""
     if sys.platform != "linux":
         return "overlay networking needs Linux"
-    lacks = [one for one in PROGRAMS if not _find_program(one)]
+    lacks = [program for program in PROGRAMS if not _find_program(program)]
     if lacks:
         return f"overlay networking needs root, or the program {lacks[0]}"
     if not any(map(_find_program, STACKS)):
@@ -246,13 +246,13 @@ class UserNamespace:
         self.open()
         [namespace] = self._request(["new"]) if existing is None else [os.dup(existing)]
         address, gateway = self._link_subnet.allocate(), self._link_subnet.gateway
-        cable, networks = _veth_name(address), tuple(networks)
+        veth, networks = _veth_name(address), tuple(networks)
         outer = [
-            f"link add {cable} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
-            f"link set {cable} up",
-            f"route add {address} dev {cable}",
+            f"link add {veth} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
+            f"link set {veth} up",
+            f"route add {address} dev {veth}",
             *[f"route replace local {subnet} dev lo table local" for _, subnet in networks],
-            *[f"route replace {own} dev {cable} table local" for own, _ in networks],
+            *[f"route replace {own} dev {veth} table local" for own, _ in networks],
         ]
         inner = [
             "link set lo up",
@@ -306,7 +306,7 @@ class UserNamespace:
 
     def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
         found = self._request(["open", int(kind), count], *namespace, line=1)
-        return [fork.close_on_fork(socket.socket(fileno=one)) for one in found]
+        return [fork.close_on_fork(socket.socket(fileno=program)) for program in found]
 
     # -- processes
 
@@ -319,11 +319,11 @@ class UserNamespace:
             self._stop_processes()
 
     def _stop_processes(self) -> None:
-        for one in (
+        for sock in (
             *self._connections,
-            *[one for kept in self._spare_sockets.values() for one in kept],
+            *[spare for kept in self._spare_sockets.values() for spare in kept],
         ):
-            one.close()
+            sock.close()
         self._spare_sockets.clear()
         while self._processes:
             with self._processes.pop() as process:

@@ -144,7 +144,7 @@ class List(JsonType):
         if type(value) is not list:
             self.reject(value, where)
         convert_item = self.item.convert
-        return [None if one is None else convert_item(one, where) for one in value]
+        return [None if item is None else convert_item(item, where) for item in value]
 
 
 @attrs.frozen
@@ -161,7 +161,9 @@ class Map(JsonType):
         if type(value) is not dict:
             self.reject(value, where)
         convert_item = self.item.convert
-        return {key: "" if one is None else convert_item(one, where) for key, one in value.items()}
+        return {
+            key: "" if item is None else convert_item(item, where) for key, item in value.items()
+        }
 
 
 class Struct(JsonType):
@@ -181,10 +183,10 @@ class Struct(JsonType):
         path = where.partition(".")[2]
         before = f"{self._short_name}.{path}." if path else f"{self._short_name}."
         converted: dict[str, Any] = {}
-        for key, one in value.items():
+        for key, item in value.items():
             name = key if key in self.fields else self._fields_by_lower_name.get(key.lower())
-            if name is not None and one is not None:
-                converted[name] = self.fields[name].convert(one, before + name)
+            if name is not None and item is not None:
+                converted[name] = self.fields[name].convert(item, before + name)
         return converted
 
 

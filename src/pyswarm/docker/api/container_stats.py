@@ -22,10 +22,10 @@ _BLOCKS = (
 
 
 def show_usage(
-    one: Container, facts: HostInfo, before: UsageSample | None, now: UsageSample | None
+    container: Container, facts: HostInfo, before: UsageSample | None, now: UsageSample | None
 ) -> dict[str, Any]:
     """Return one answer of the stream. Without ``now``, the container does not run: all is zero."""
-    spec = one.task.spec
+    spec = container.task.spec
     limit = spec.resources.limits.memory_bytes or facts.memory
     pids = spec.resources.limits.pids or (spec.container or NO_CONTAINER).pids_limit
     processes = (
@@ -42,8 +42,8 @@ def show_usage(
         "cpu_stats": _cpu(now, facts),
         "precpu_stats": _cpu(before, facts),
         "memory_stats": memory,
-        "name": "/" + one.task.name,
-        "id": one.id,
+        "name": "/" + container.task.name,
+        "id": container.id,
     }
 
 

@@ -22,7 +22,14 @@ from pyswarm.docker.api.container_view import (
     state_of,
 )
 from pyswarm.docker.api.errors import TASKS_ONLY, Refused
-from pyswarm.docker.api.filters import Filters, filters_of, has_labels, is_true, strict_bool
+from pyswarm.docker.api.filters import (
+    Filters,
+    filters_of,
+    has_labels,
+    is_true,
+    matches_pattern,
+    strict_bool,
+)
 from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.local import (
     AttachedNetworks,
@@ -43,7 +50,6 @@ from pyswarm.docker.api.operations import (
     WaitForExit,
     WatchUsage,
 )
-from pyswarm.docker.api.patterns import matches
 from pyswarm.docker.api.rendering import document, json_response
 from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument, SwarmError
@@ -71,9 +77,9 @@ def find_container(reference: str) -> Generator[Any, Any, Container]:
     """Find a container by id, name or id prefix, or by the id of its task."""
     found: Containers = yield LocalOperation("containers")
     name = reference.removeprefix("/")
-    for one in found.all:
-        if reference in (one.id, one.task.id) or name == one.task.name:
-            return one
+    for container in found.all:
+        if reference in (container.id, container.task.id) or name == container.task.name:
+            return container
     begun = [one for one in found.all if one.id.startswith(reference)]
     if len(begun) > 1:
         raise Refused(400, f"multiple IDs found with provided prefix: {reference}")
@@ -82,11 +88,11 @@ def find_container(reference: str) -> Generator[Any, Any, Container]:
     return begun[0]
 
 
-def check_running(one: Container, request: HttpRequest) -> None:
+def check_running(container: Container, request: HttpRequest) -> None:
     """Raise ``Refused`` unless the task is running."""
-    if state_of(one) != "running":
+    if state_of(container) != "running":
         word = "Container" if is_legacy_version(request.version) else "container"
-        raise Refused(409, f"{word} {one.id} is not running")
+        raise Refused(409, f"{word} {container.id} is not running")
 
 
 def _network_names() -> Generator[Any, Any, Names]:
@@ -115,14 +121,15 @@ def list_containers(request: HttpRequest) -> Conversation:
     asked = {"status", "exited", "before", "since"}.intersection(filters)
     everything = is_true(request.param("all")) or bool(asked)
     chosen = [
-        one
-        for one in _filter_by_position(found.all, filters)
-        if (everything or state_of(one) == "running") and _matches_filters(one, filters, networks)
+        container
+        for container in _filter_by_position(found.all, filters)
+        if (everything or state_of(container) == "running")
+        and _matches_filters(container, filters, networks)
     ]
     limit = request.param("limit")
     if limit.isascii() and limit.isdigit() and int(limit[:9]):
         chosen = chosen[: int(limit[:9])]
-    return json_response([container_row(one, networks, found.now) for one in chosen])
+    return json_response([container_row(container, networks, found.now) for container in chosen])
 
 
 def _check_filters(request: HttpRequest, filters: Filters) -> None:
@@ -173,42 +180,54 @@ def _filter_by_position(containers: Sequence[Container], filters: Filters) -> Se
 
 
 def _index_of(containers: Sequence[Container], reference: str) -> int:
-    for place, one in enumerate(containers):
-        if one.task.name == reference or one.id.startswith(reference):
+    for place, container in enumerate(containers):
+        if container.task.name == reference or container.id.startswith(reference):
             return place
     raise Refused(404, f"No such container: {reference}")
 
 
 _FILTER_PREDICATES: Mapping[str, Callable[[Container, str], bool]] = {
-    "id": lambda one, value: value in one.id,
-    "name": lambda one, value: matches(value, one.task.name),
-    "status": lambda one, value: value == state_of(one),
-    "exited": lambda one, value: state_of(one) == "exited" and value == str(one.task.exit_code),
-    "health": lambda one, value: value == (one.health or "none"),
-    "ancestor": lambda one, value: value in (_image(one), _image(one).rpartition(":")[0]),
-    "volume": lambda one, value: any(value in (m.source, m.target) for m in _mounts(one)),
-    "is-task": lambda one, value: is_true(value),
-    "publish": lambda one, value: _has_port(
-        [(port.published_port, port.protocol) for port in published_on_host(one.task.port_status)],
+    "id": lambda container, value: value in container.id,
+    "name": lambda container, value: matches_pattern(value, container.task.name),
+    "status": lambda container, value: value == state_of(container),
+    "exited": lambda container, value: (
+        state_of(container) == "exited" and value == str(container.task.exit_code)
+    ),
+    "health": lambda container, value: value == (container.health or "none"),
+    "ancestor": lambda container, value: (
+        value in (_image(container), _image(container).rpartition(":")[0])
+    ),
+    "volume": lambda container, value: any(
+        value in (m.source, m.target) for m in _mounts(container)
+    ),
+    "is-task": lambda container, value: is_true(value),
+    "publish": lambda container, value: _has_port(
+        [
+            (port.published_port, port.protocol)
+            for port in published_on_host(container.task.port_status)
+        ],
         value,
     ),
-    "expose": lambda one, value: _has_port(
-        [(port.target_port, port.protocol) for port in published_on_host(one.task.port_status)],
+    "expose": lambda container, value: _has_port(
+        [
+            (port.target_port, port.protocol)
+            for port in published_on_host(container.task.port_status)
+        ],
         value,
     ),
 }
 
 
-def _matches_filters(one: Container, filters: Filters, networks: Names) -> bool:
+def _matches_filters(container: Container, filters: Filters, networks: Names) -> bool:
     for name, test in _FILTER_PREDICATES.items():
-        if name in filters and not any(test(one, value) for value in filters[name]):
+        if name in filters and not any(test(container, value) for value in filters[name]):
             return False
-    attached = [network.network_id for network in one.task.networks]
+    attached = [network.network_id for network in container.task.networks]
     attached += [networks[id] for id in attached if id in networks]
     wanted = filters.get("network", ())
     if wanted and not any(value in attached for value in wanted):
         return False
-    return has_labels(labels_of(one), filters.get("label", ()))
+    return has_labels(labels_of(container), filters.get("label", ()))
 
 
 def _image(one: Container) -> str:
@@ -222,11 +241,11 @@ def _mounts(one: Container) -> Sequence[Any]:
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
-    one = yield from find_container(reference)
+    container = yield from find_container(reference)
     networks = yield from _network_names()
     volumes: tuple[Volume, ...] = yield LocalOperation("volumes")
     return json_response(
-        container_details(one, networks, {volume.name: volume.path for volume in volumes})
+        container_details(container, networks, {volume.name: volume.path for volume in volumes})
     )
 
 
@@ -239,8 +258,8 @@ def read_logs(request: HttpRequest, reference: str) -> Conversation:
     return log_response(request, source, tty=container is not None and container.tty)
 
 
-def _check_log(one: Container) -> None:
-    if not one.task.keeps_log:
+def _check_log(container: Container) -> None:
+    if not container.task.keeps_log:
         raise Refused(501, NO_READING)
 
 
@@ -262,12 +281,12 @@ def attach(request: HttpRequest, reference: str) -> Conversation:
 
 def top(request: HttpRequest, reference: str) -> Conversation:
     """List the processes of a container, like ``ps``."""
-    one = yield from find_container(reference)
-    check_running(one, request)
+    container = yield from find_container(reference)
+    check_running(container, request)
     arguments = request.param("ps_args") or "-ef"
     if own := PID_TITLE_PATTERN.search(arguments):
         raise Refused(500, f'specifying "{own[0]}" is not allowed')
-    found: ProcessListing = yield LocalOperation("processes", (one.task.id, arguments))
+    found: ProcessListing = yield LocalOperation("processes", (container.task.id, arguments))
     return json_response(
         {"Processes": [list(row) for row in found.rows], "Titles": list(found.titles)}
     )
@@ -280,19 +299,19 @@ PID_TITLE_PATTERN = re.compile(r"\S*=\s*PID\S*")
 def usage(request: HttpRequest, reference: str) -> Conversation:
     """Stream a container's resource usage. A single answer includes an earlier sample to compare
     with, unless the client wants none."""
-    one = yield from find_container(reference)
+    container = yield from find_container(reference)
     is_stream, one_shot = is_true(request.param("stream", "1")), is_true(request.param("one-shot"))
     if is_stream and one_shot:
         raise Refused(400, "cannot have stream=true and one-shot=true")
     facts: HostInfo = yield HostOperation("facts")
-    if state_of(one) != "running":
-        return json_response(show_usage(one, facts, None, None))
+    if state_of(container) != "running":
+        return json_response(show_usage(container, facts, None, None))
 
     def encode(pair: tuple[UsageSample | None, UsageSample | None]) -> bytes:
-        return document(show_usage(one, facts, *pair))
+        return document(show_usage(container, facts, *pair))
 
     once = not is_stream
-    return Streamed(WatchUsage(one.task.id, once, is_primed=once and not one_shot), encode)
+    return Streamed(WatchUsage(container.task.id, once, is_primed=once and not one_shot), encode)
 
 
 # -- ending
@@ -303,9 +322,9 @@ def kill(request: HttpRequest, reference: str) -> Conversation:
     is_legacy, signal = is_legacy_version(request.version), request.param("signal")
     cannot = f"{'C' if is_legacy else 'c'}annot kill container: {reference}: "
     try:
-        one = yield from find_container(reference)
-        check_running(one, request)
-        yield LocalOperation("signal", (one.task.id, signal))
+        container = yield from find_container(reference)
+        check_running(container, request)
+        yield LocalOperation("signal", (container.task.id, signal))
     except Refused as refused:
         raise Refused(refused.status, cannot + refused.message) from None
     except InvalidArgument as unknown:  # an unknown signal
@@ -316,28 +335,29 @@ def kill(request: HttpRequest, reference: str) -> Conversation:
 
 def stop(request: HttpRequest, reference: str) -> Conversation:
     """Ask a container to stop, and kill it after ``t`` seconds."""
-    one = yield from find_container(reference)
-    if state_of(one) != "running":
+    container = yield from find_container(reference)
+    if state_of(container) != "running":
         return Response(304)
     text = request.param("t")
     seconds = float(text) if text.isascii() and text.isdigit() and len(text) < 9 else None
-    yield LocalOperation("stop", (one.task.id, seconds))
+    yield LocalOperation("stop", (container.task.id, seconds))
     return Response(204)
 
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove a container with its log; one that runs needs ``force``, and its task fails."""
-    one = yield from find_container(reference)
-    if state_of(one) == "running" and not is_true(request.param("force")):
+    container = yield from find_container(reference)
+    if state_of(container) == "running" and not is_true(request.param("force")):
         raise Refused(
             409,
-            f"You cannot remove a running container {one.id}. Stop the container before attempting "
+            f"You cannot remove a running container {container.id}. "
+            "Stop the container before attempting "
             "removal or force remove"
             if is_legacy_version(request.version)
             else f"cannot remove container {reference!r}: container is running: stop the container "
             "before removing or force remove",
         )
-    yield LocalOperation("remove", (one.task.id,))
+    yield LocalOperation("remove", (container.task.id,))
     return Response(204)
 
 
@@ -346,12 +366,12 @@ def wait_for_exit(request: HttpRequest, reference: str) -> Conversation:
     condition = request.param("condition")
     if condition not in CONDITIONS and not is_legacy_version(request.version):
         raise Refused(400, f'invalid condition: "{condition}"')
-    one = yield from find_container(reference)
+    container = yield from find_container(reference)
 
     def encode(code: int) -> bytes:
         return document({"StatusCode": code})
 
-    return Streamed(WaitForExit(one.task.id), encode)
+    return Streamed(WaitForExit(container.task.id), encode)
 
 
 def refuse_operation(request: HttpRequest, reference: str) -> Conversation:
@@ -383,6 +403,6 @@ ROUTES: tuple[Route, ...] = (
     Route("DELETE", "/containers/{id}", remove),
     *(
         Route(method, f"/containers/{{id}}/{verb}", refuse_operation)
-        for method, verb in (one.split() for one in NOT_FOR_TASKS)
+        for method, verb in (task.split() for task in NOT_FOR_TASKS)
     ),
 )

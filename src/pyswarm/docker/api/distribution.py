@@ -35,7 +35,9 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
     except SwarmError as error:
         # Docker answers this way, whatever the registry returned.
         raise Refused(500, error.message) from None
-    platforms = [{"architecture": one.architecture, "os": one.os} for one in found.platforms]
+    platforms = [
+        {"architecture": platform.architecture, "os": platform.os} for platform in found.platforms
+    ]
     descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size}
     return json_response({"Descriptor": descriptor, "Platforms": platforms})
 

@@ -49,13 +49,13 @@ def create(request: HttpRequest, reference: str) -> Conversation:
     body = decode(request, CREATE)
     if not body.get("Cmd"):
         raise Refused(400, NO_COMMAND)
-    one = yield from find_container(reference)
-    check_running(one, request)
+    container = yield from find_container(reference)
+    check_running(container, request)
     if body.get("Privileged"):
         raise Refused(501, PRIVILEGED)
     command = Command(
         argv=tuple(word or "" for word in body["Cmd"]),
-        env=tuple(one for one in body.get("Env", ()) if one),
+        env=tuple(variable for variable in body.get("Env", ()) if variable),
         user=body.get("User", ""),
         directory=body.get("WorkingDir", ""),
         tty=body.get("Tty", False),
@@ -65,25 +65,25 @@ def create(request: HttpRequest, reference: str) -> Conversation:
         stderr=body.get("AttachStderr", False),
         detach_keys=body.get("DetachKeys", ""),
     )
-    id = yield LocalOperation("create_exec", (one.task.id, one.id, command))
+    id = yield LocalOperation("create_exec", (container.task.id, container.id, command))
     return json_response({"Id": id}, 201)
 
 
 def start(request: HttpRequest, id: str) -> Conversation:
     """Start a command and connect its streams, unless it is detached."""
     body = decode(request, START)
-    one = yield from _find_runnable(request, id)
-    if one.exit_code is not None:
+    execution = yield from _find_runnable(request, id)
+    if execution.exit_code is not None:
         raise Refused(409, f"Error: Exec command {id} has already run")
-    if one.has_started:
+    if execution.has_started:
         raise Refused(409, f"Error: Exec command {id} is already running")
     if body.get("Detach"):
-        yield LocalOperation("start_exec", (one.id,))
+        yield LocalOperation("start_exec", (execution.id,))
         return Response(200)
     tty = body.get("Tty", False)
     framed = not tty and request.version >= MULTIPLEXED_SINCE
     return Streamed(
-        RunExec(one.id, _size(body)),
+        RunExec(execution.id, _size(body)),
         _encode_raw if tty else _encode_frame,
         content_type=MULTIPLEXED if framed else RAW,
         takes_over=True,
@@ -92,13 +92,13 @@ def start(request: HttpRequest, id: str) -> Conversation:
 
 def inspect(request: HttpRequest, id: str) -> Conversation:
     """Describe a command, with its exit code once it has ended."""
-    one = yield from _find(id)
-    command = one.command
+    execution = yield from _find(id)
+    command = execution.command
     return json_response(
         {
-            "ID": one.id,
-            "Running": one.is_running,
-            "ExitCode": one.exit_code,
+            "ID": execution.id,
+            "Running": execution.is_running,
+            "ExitCode": execution.exit_code,
             "ProcessConfig": {
                 "tty": command.tty,
                 "entrypoint": command.argv[0],
@@ -109,10 +109,10 @@ def inspect(request: HttpRequest, id: str) -> Conversation:
             "OpenStdin": command.stdin,
             "OpenStderr": command.stderr,
             "OpenStdout": command.stdout,
-            "CanRemove": one.exit_code is not None,
-            "ContainerID": one.container_id,
+            "CanRemove": execution.exit_code is not None,
+            "ContainerID": execution.container_id,
             "DetachKeys": command.detach_keys,
-            "Pid": one.pid,
+            "Pid": execution.pid,
         }
     )
 
@@ -120,25 +120,27 @@ def inspect(request: HttpRequest, id: str) -> Conversation:
 def resize(request: HttpRequest, id: str) -> Conversation:
     """Set the size of a command's terminal."""
     rows, columns = (_parse_dimension(request, name) for name in ("h", "w"))
-    one = yield from _find_runnable(request, id)
-    if not one.is_running:
+    execution = yield from _find_runnable(request, id)
+    if not execution.is_running:
         raise Refused(409, f"exec process {id} is not running")
-    yield LocalOperation("resize_exec", (one.id, rows, columns))
+    yield LocalOperation("resize_exec", (execution.id, rows, columns))
     return Response(200)
 
 
 def _find(id: str) -> Generator[Any, Any, Exec]:
-    one: Exec | None = yield LocalOperation("exec", (id,))
-    if one is None:
+    execution: Exec | None = yield LocalOperation("exec", (id,))
+    if execution is None:
         raise Refused(404, f"No such exec instance: {id}")
-    return one
+    return execution
 
 
 def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
     known = yield from _find(id)
     here: Containers = yield LocalOperation("containers")
-    container = next((one for one in here.all if one.task.id == known.task_id), None)
+    container = next(
+        (container for container in here.all if container.task.id == known.task_id), None
+    )
     if container is None:
         raise Refused(404, f"No such container: {id}")
     check_running(container, request)

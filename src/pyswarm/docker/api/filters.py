@@ -6,6 +6,7 @@ must match every filter, and one value of each; of labels, it must match all val
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -49,30 +50,30 @@ def _parse_filters(value: Any) -> dict[str, tuple[str, ...]]:
         return {}
     if isinstance(value, dict):
         with suppress(TypeError):
-            return {name: _parse_string_list(one) for name, one in value.items()}
+            return {name: _parse_string_list(item) for name, item in value.items()}
     problem = _flag_map_error(value)
     if problem:
         raise gojson.BadJson(f"json: cannot unmarshal {problem}")
-    return {name: tuple(one or ()) for name, one in value.items()}
+    return {name: tuple(item or ()) for name, item in value.items()}
 
 
 def _parse_string_list(value: Any) -> tuple[str, ...]:
     """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of strings."""
     if value is None:
         return ()
-    if not isinstance(value, list) or not all(isinstance(one, str | None) for one in value):
+    if not isinstance(value, list) or not all(isinstance(item, str | None) for item in value):
         raise TypeError
-    return tuple(one or "" for one in value)
+    return tuple(item or "" for item in value)
 
 
 def _flag_map_error(value: Any) -> str:
     """Return Go's first error unless ``value`` has the form ``{"name": {"a": true}}``; else ""."""
     if not isinstance(value, dict):
         return _type_error("map[string]map[string]bool", value)
-    for one in value.values():
-        if one is not None and not isinstance(one, dict):
-            return _type_error("map[string]bool", one)
-        for flag in (one or {}).values():
+    for item in value.values():
+        if item is not None and not isinstance(item, dict):
+            return _type_error("map[string]bool", item)
+        for flag in (item or {}).values():
             if not isinstance(flag, bool | None):
                 return _type_error("bool", flag)
     return ""
@@ -84,11 +85,41 @@ def _type_error(go_name: str, value: Any) -> str:
 
 def has_labels(labels: Mapping[str, str], wanted: Sequence[str]) -> bool:
     """Whether the labels match every ``key`` or ``key=value``."""
-    for one in wanted:
-        key, equals, value = one.partition("=")
+    for label in wanted:
+        key, equals, value = label.partition("=")
         if key not in labels or (equals and labels[key] != value):
             return False
     return True
+
+
+# -- regular expressions ---------------------------------------------------------------------------
+
+# A client must not be able to block the node with a pattern. Docker uses Go's expressions, which
+# take linear time. Python's may take exponential time, so only a few repetitions are allowed, and
+# none of a group.
+PATTERN_LENGTH_MAX = 256
+REPETITIONS_MAX = 3  # names are shorter than 200 characters, so this allows some million steps
+_REPETITION = re.compile(r"(?<!\\)[*+?{]")
+
+
+def matches_pattern(pattern: str, text: str) -> bool:
+    """Whether the pattern equals the text or is found in it. Raises ``Refused`` for a pattern that
+    is malformed or too complex."""
+    if pattern in text:
+        return True
+    found = _compile_pattern(pattern).search(text)
+    return found is not None
+
+
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
+    repetitions = len(_REPETITION.findall(pattern))
+    is_complex = repetitions > REPETITIONS_MAX or (repetitions and "(" in pattern)
+    if len(pattern) > PATTERN_LENGTH_MAX or is_complex:
+        raise Refused(400, f"the pattern is too complex: {pattern[:PATTERN_LENGTH_MAX]}")
+    try:
+        return re.compile(pattern)
+    except re.error as problem:
+        raise Refused(400, f"error parsing regexp: {problem.msg}: `{pattern}`") from None
 
 
 # -- other query parameters

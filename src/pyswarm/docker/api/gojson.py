@@ -116,10 +116,10 @@ def _replace_surrogates(value: Any) -> Any:
         case str():
             return _SURROGATE.sub("\ufffd", value)
         case list():
-            return [_replace_surrogates(one) for one in value]
+            return [_replace_surrogates(item) for item in value]
         case dict():
             return {
-                _replace_surrogates(key): _replace_surrogates(one) for key, one in value.items()
+                _replace_surrogates(key): _replace_surrogates(item) for key, item in value.items()
             }
     return value
 

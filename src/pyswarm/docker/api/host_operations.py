@@ -63,7 +63,8 @@ def pyswarm_wording(message: str) -> str:
 
 
 _DOCKER_WORDING = {
-    pyswarm_wording(one): one for one in (NEVER_JOINED, LOCKED, ALREADY_IN_SWARM, JOIN_TIMEOUT)
+    pyswarm_wording(message): message
+    for message in (NEVER_JOINED, LOCKED, ALREADY_IN_SWARM, JOIN_TIMEOUT)
 }
 
 

@@ -25,8 +25,8 @@ def find(reader: Reader, live: LiveState, kind: str, reference: str) -> Any:
     matches = [found] if found is not None else _by_name(reader, kind, reference)
     if not matches:
         ids = reader.ids_with_prefix(kind, reference)
-        matches = [reader.get(kind, one) for one in ids]
-    matches = [one for one in matches if not getattr(one, "internal", False)]
+        matches = [reader.get(kind, id) for id in ids]
+    matches = [match for match in matches if not getattr(match, "internal", False)]
     if not matches:
         raise Refused(404, f"{kind} {reference} not found")
     if len(matches) > 1:
@@ -53,7 +53,7 @@ def lookup_query(kind: str, reference: str) -> Callable[[Reader, LiveState], Any
 
 def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
     """Sort objects by id, as Docker does."""
-    return sorted(objects, key=lambda one: one.id)
+    return sorted(objects, key=lambda obj: obj.id)
 
 
 def matches_prefix(values: Sequence[str], text: str) -> bool:
@@ -63,8 +63,8 @@ def matches_prefix(values: Sequence[str], text: str) -> bool:
 
 def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
     """Whether the labels match every filter: ``key``, ``key=`` (any value) or ``key=value``."""
-    for one in values:
-        key, _, value = one.partition("=")
+    for label in values:
+        key, _, value = label.partition("=")
         if key not in labels or (value and labels[key] != value):
             return False
     return True

@@ -33,9 +33,9 @@ def show_network_on_manager(
         return show_network(network, version)
     shown = show_network_on_worker(network, node, reader.tasks_of_node(node.id), version)
     shown["Peers"] = [
-        {"Name": _digest(one.id)[:PEER_DIGITS], "IP": _ip_of(one)}
-        for one in reader.nodes()
-        if is_attached(network, one)
+        {"Name": _digest(node.id)[:PEER_DIGITS], "IP": _ip_of(node)}
+        for node in reader.nodes()
+        if is_attached(network, node)
     ]
     if verbose:
         shown["Services"] = _services(network, reader)
@@ -65,9 +65,9 @@ def is_attached(network: Network, node: Node | None) -> bool:
 
 def _address(attachments: Any, network_id: str) -> str:
     """Return the address (CIDR) in the attachments for this network; "" if there is none."""
-    for one in attachments:
-        if one.network_id == network_id and one.addresses:
-            return str(one.addresses[0])
+    for attachment in attachments:
+        if attachment.network_id == network_id and attachment.addresses:
+            return str(attachment.addresses[0])
     return ""
 
 
@@ -84,7 +84,7 @@ def _digest(*words: str) -> str:
 def _endpoint(name: str, owner: str, network_id: str, address: str) -> dict[str, Any]:
     octets = address.partition("/")[0].split(".")
     is_v4 = len(octets) == 4
-    mac = ":".join(["02", "42", *(f"{int(one):02x}" for one in octets)]) if is_v4 else ""
+    mac = ":".join(["02", "42", *(f"{int(octet):02x}" for octet in octets)]) if is_v4 else ""
     return {
         "Name": name,
         "EndpointID": _digest(owner, network_id),
@@ -134,11 +134,11 @@ def _service(
 ) -> dict[str, Any]:
     endpoint = service.endpoint
     vips = endpoint.virtual_ips if endpoint is not None else ()
-    vip = next((one.address for one in vips if one.network_id == network.id), "")
+    vip = next((vip.address for vip in vips if vip.network_id == network.id), "")
     ports = endpoint.ports if endpoint is not None and network.spec.ingress else ()
     return {
         "VIP": vip.partition("/")[0],
-        "Ports": [f"Target: {one.target_port}, Publish: {one.published_port}" for one in ports],
+        "Ports": [f"Target: {port.target_port}, Publish: {port.published_port}" for port in ports],
         "LocalLBIndex": LB_INDEX + number,
         "Tasks": [
             {

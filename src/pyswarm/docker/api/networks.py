@@ -89,7 +89,9 @@ def list_networks(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
     _check_filters(filters, is_legacy_version(request.version))
     networks = yield from _all_networks(request.version)
-    return Response(200, array(one.json for one in networks if _matches_filters(one, filters)))
+    return Response(
+        200, array(network.json for network in networks if _matches_filters(network, filters))
+    )
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
@@ -97,7 +99,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     verbose = parse_flag(request, "verbose")
     scope = request.param("scope")
     found = yield from _all_networks(request.version, predefined=scope == SCOPE)
-    chosen = _find_unique([one for one in found if scope in ("", one.scope)], reference)
+    chosen = _find_unique([network for network in found if scope in ("", network.scope)], reference)
     if chosen.scope != SCOPE:
         return Response(200, chosen.json + b"\n")
 
@@ -119,7 +121,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
     only_attached: AttachedNetworks = yield LocalOperation("networks")
     containers: Containers = yield LocalOperation("containers")
-    tasks = [*(one.task for one in containers.all), *only_attached.attachments]
+    tasks = [*(container.task for container in containers.all), *only_attached.attachments]
     for network in only_attached.networks:
         if network.id == network_id and only_attached.node is not None:
             return fragment(show_network_on_worker(network, only_attached.node, tasks, version))
@@ -139,9 +141,9 @@ def _all_networks(
         on: AttachedNetworks = yield LocalOperation("networks")
         swarm = [
             _listed_swarm_network(
-                one, is_used=True, json=fragment(show_attached_network_row(one, version))
+                network, is_used=True, json=fragment(show_attached_network_row(network, version))
             )
-            for one in on.networks
+            for network in on.networks
         ]
     status: HostStatus = yield HostOperation("status")
     return [*swarm, *_local_networks(status, version)]
@@ -217,17 +219,17 @@ def _check_filters(filters: Filters, is_legacy: bool) -> None:
             raise Refused(400, BAD_DANGLING if is_legacy else f"invalid filter 'dangling=[{word}]'")
 
 
-def _matches_filters(one: ListedNetwork, filters: Filters) -> bool:
+def _matches_filters(network: ListedNetwork, filters: Filters) -> bool:
     dangling = [strict_bool(word) for word in filters.get("dangling", ())]
-    kind = "builtin" if one.name in PREDEFINED else "custom"
+    kind = "builtin" if network.name in PREDEFINED else "custom"
     return (
-        _matches(filters, "driver", one.driver)
-        and _matches(filters, "scope", one.scope)
+        _matches(filters, "driver", network.driver)
+        and _matches(filters, "scope", network.scope)
         and _matches(filters, "type", kind)
-        and _matches_substring(filters, "id", one.id)
-        and _matches_substring(filters, "name", one.name)
-        and labels_match(filters.get("label", ()), dict(one.labels))
-        and (not dangling or any(is_dangling != one.is_used for is_dangling in dangling))
+        and _matches_substring(filters, "id", network.id)
+        and _matches_substring(filters, "name", network.name)
+        and labels_match(filters.get("label", ()), dict(network.labels))
+        and (not dangling or any(is_dangling != network.is_used for is_dangling in dangling))
     )
 
 
@@ -254,9 +256,9 @@ def _matches_anchored(value: str, text: str) -> bool:
 
 def _find_unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork:
     """Find one network by id, name or id prefix."""
-    by_id = [one for one in networks if one.id == reference]
-    by_name = [one for one in networks if one.name == reference]
-    by_prefix = [one for one in networks if reference and one.id.startswith(reference)]
+    by_id = [network for network in networks if network.id == reference]
+    by_name = [network for network in networks if network.name == reference]
+    by_prefix = [network for network in networks if reference and network.id.startswith(reference)]
     matches = by_id or by_name or by_prefix
     if not matches:
         raise Refused(404, f"network {reference} not found")
@@ -417,7 +419,7 @@ def _is_prunable(network: Network, filters: Filters) -> bool:
     labels = network.spec.labels
     if network.spec.ingress or PREDEFINED_LABEL in labels:
         return False
-    if any(labels_match((one,), labels) for one in filters.get("label!", ())):
+    if any(labels_match((label,), labels) for label in filters.get("label!", ())):
         return False
     return labels_match(filters.get("label", ()), labels)
 
@@ -445,7 +447,9 @@ def _refuse_container(request: HttpRequest, reference: str, status: int, text: s
         raise Refused(400, 'invalid name or ID supplied: ""')
     _find_unique((yield from _all_networks(request.version)), reference)
     only_attached: Containers = yield LocalOperation("containers")
-    is_task = any(wanted and wanted in (one.id, one.task.name) for one in only_attached.all)
+    is_task = any(
+        wanted and wanted in (container.id, container.task.name) for container in only_attached.all
+    )
     raise Refused(status, text) if is_task else Refused(404, f"No such container: {wanted}")
 
 

@@ -68,7 +68,7 @@ class Submit:
 
 
 @frozen
-class Seal:
+class SealPayload:
     """Encrypt a payload for a request; returns a ``Sealed``."""
 
     data: bytes = attrs.field(repr=False)
@@ -89,7 +89,7 @@ class CheckDriver:
 
 
 @frozen
-class Prepare:
+class PrepareSpec:
     """Prepare a service's spec: pin the image if the client did not, check templates, encrypt
     registry credentials. Returns ``(spec, warnings)``."""
 

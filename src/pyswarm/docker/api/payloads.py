@@ -33,7 +33,14 @@ from pyswarm.docker.api.messages import (
     Response,
     Route,
 )
-from pyswarm.docker.api.operations import CheckDriver, LiveState, OpenSealed, Read, Seal, Submit
+from pyswarm.docker.api.operations import (
+    CheckDriver,
+    LiveState,
+    OpenSealed,
+    Read,
+    SealPayload,
+    Submit,
+)
 from pyswarm.docker.api.rendering import array, created_response, fragment
 from pyswarm.errors import NotFound
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
@@ -128,28 +135,28 @@ def _render_config(config: Config) -> Generator[Any, Any, bytes]:
 
 def _seal_payload(data: bytes) -> Generator[Any, Any, Sealed | None]:
     """Decode the payload; the managers refuse a missing one."""
-    return (yield Seal(data)) if data else None
+    return (yield SealPayload(data)) if data else None
 
 
 def _select_matching(reader: Reader, kind: Kind, filters: Filters) -> Sequence[Any]:
     return [
-        one
-        for one in sorted_by_id(reader.all(kind))
-        if not getattr(one, "internal", False)
-        and _matches_name(one, filters)
-        and labels_match(filters.get("label", ()), one.spec.labels)
+        obj
+        for obj in sorted_by_id(reader.all(kind))
+        if not getattr(obj, "internal", False)
+        and _matches_name(obj, filters)
+        and labels_match(filters.get("label", ()), obj.spec.labels)
     ]
 
 
-def _matches_name(one: Secret | Config, filters: Filters) -> bool:
+def _matches_name(obj: Secret | Config, filters: Filters) -> bool:
     """Whether an id, a name or a name prefix matches, ignoring case. In Docker, only secrets and
     configs are looked up like this."""
     ids, names, starts = (filters.get(key, ()) for key in ("id", "names", "name"))
     if not ids and not names and not starts:
         return True
-    name = one.spec.name.lower()
+    name = obj.spec.name.lower()
     return (
-        one.id.startswith(ids)
+        obj.id.startswith(ids)
         or name in map(str.lower, names)
         or name.startswith(tuple(map(str.lower, starts)))
     )
@@ -168,12 +175,12 @@ def _find_version(
         return None
     kind: Kind = "secret" if isinstance(spec, SecretSpec) else "config"
 
-    def has_same_spec(one: Any) -> bool:
+    def has_same_spec(obj: Any) -> bool:
         return (
-            one.version_of == spec.name
-            and one.spec.labels.get(NAMESPACE) == stack
-            and _has_same_payload(payload, one.payload)
-            and attrs.evolve(one.spec, name=spec.name, labels=spec.labels) == spec
+            obj.version_of == spec.name
+            and obj.spec.labels.get(NAMESPACE) == stack
+            and _has_same_payload(payload, obj.payload)
+            and attrs.evolve(obj.spec, name=spec.name, labels=spec.labels) == spec
         )
 
     found: Secret | Config | None = yield Read(

@@ -34,7 +34,7 @@ from pyswarm.docker.api.lookup import (
 from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.names import free_name
 from pyswarm.docker.api.networks import LOCAL_ONLY
-from pyswarm.docker.api.operations import LiveState, Prepare, Read, Submit
+from pyswarm.docker.api.operations import LiveState, PrepareSpec, Read, Submit
 from pyswarm.docker.api.rendering import array, created_response, fragment, json_response
 from pyswarm.docker.api.tasks import runtime_of
 from pyswarm.docker.api.versions import is_legacy_version
@@ -126,7 +126,8 @@ def _convert_spec(
     if not ids:
         return spec
     networks = tuple(
-        attrs.evolve(one, target=id) for one, id in zip(spec.task.networks, ids, strict=True)
+        attrs.evolve(attached, target=id)
+        for attached, id in zip(spec.task.networks, ids, strict=True)
     )
     task: TaskSpec = attrs.evolve(spec.task, networks=networks)
     return attrs.evolve(spec, task=task)
@@ -134,7 +135,7 @@ def _convert_spec(
 
 def _network_targets(body: GoStruct) -> list[str]:
     networks = body.struct("TaskTemplate").each("Networks") or body.each("Networks")
-    return [one.text("Target") for one in networks]
+    return [network.text("Target") for network in networks]
 
 
 def _network_id(reader: Reader, live: LiveState, target: str) -> str:
@@ -165,7 +166,7 @@ def _prepare_spec(
     """
     if auth := request.headers.get(AUTH_HEADER, ""):
         known = current.spec if current is not None else None
-        ready: Prepared = yield Prepare(spec, current=known, auth=auth)
+        ready: Prepared = yield PrepareSpec(spec, current=known, auth=auth)
         return ready
     return spec, ()
 
@@ -179,10 +180,14 @@ def list_services(request: HttpRequest) -> Conversation:
     with_status = parse_flag(request, "status")
 
     def question(reader: Reader, live: LiveState) -> bytes:
-        chosen = [one for one in sorted_by_id(reader.services()) if _matches_filters(one, filters)]
+        chosen = [
+            service
+            for service in sorted_by_id(reader.services())
+            if _matches_filters(service, filters)
+        ]
         if not with_status:
-            return array(live.rendered.of(one, show_service) for one in chosen)
-        return array(_with_status(one, reader, live) for one in chosen)
+            return array(live.rendered.of(service, show_service) for service in chosen)
+        return array(_with_status(service, reader, live) for service in chosen)
 
     return Response(200, (yield Read(question)))
 

@@ -135,7 +135,7 @@ def join(request: HttpRequest) -> Conversation:
     body = decode(request, JOIN)
     yield from _check_not_in_swarm()
     listen = _listen_addr(body)
-    remotes = tuple(one or "" for one in body.get("RemoteAddrs", ()))
+    remotes = tuple(address or "" for address in body.get("RemoteAddrs", ()))
     if not remotes:
         raise Refused(400, "at least 1 RemoteAddr is required to join")
     if "" in remotes:

@@ -111,7 +111,7 @@ def _ca(body: dict[str, Any]) -> CAConfig:
     expiry = body.get("NodeCertExpiry", 0)
     return CAConfig(
         node_cert_expiry=expiry / 1e9 if expiry else _DEFAULT_SPEC.ca.node_cert_expiry,
-        external_cas=tuple(_external(one or {}) for one in body.get("ExternalCAs", ())),
+        external_cas=tuple(_external(external or {}) for external in body.get("ExternalCAs", ())),
         signing_ca_cert=body.get("SigningCACert", "").encode(),
         signing_ca_key=body.get("SigningCAKey", "").encode(),
         force_rotate=body.get("ForceRotate", 0),
@@ -156,12 +156,12 @@ def _ca_json(ca: CAConfig) -> dict[str, Any]:
     if ca.external_cas:
         shown["ExternalCAs"] = [
             {
-                "Protocol": one.protocol,
-                "URL": one.url,
-                **omitempty(Options=dict(one.options)),
-                "CACert": one.ca_cert.decode("ascii", "replace"),
+                "Protocol": external.protocol,
+                "URL": external.url,
+                **omitempty(Options=dict(external.options)),
+                "CACert": external.ca_cert.decode("ascii", "replace"),
             }
-            for one in ca.external_cas
+            for external in ca.external_cas
         ]
     if ca.force_rotate:
         shown["ForceRotate"] = ca.force_rotate

@@ -179,7 +179,7 @@ def _fields_before_swarm(facts: HostInfo) -> dict[str, Any]:
 
 def _drivers(facts: HostInfo, kind: str) -> list[str] | None:
     """Return the node's plugins of a kind, from its description; None for no list at all."""
-    return sorted(one.name for one in facts.plugins if one.type == kind) or None
+    return sorted(plugin.name for plugin in facts.plugins if plugin.type == kind) or None
 
 
 _CAPABILITY_FLAGS = (
@@ -214,11 +214,13 @@ _FIELDS_AFTER_SWARM: dict[str, object] = {
 def generic_resources(found: tuple[GenericResource, ...]) -> list[dict[str, Any]] | None:
     """Convert generic resources to Docker's two forms: one entry for each name, or a count."""
     entries: list[dict[str, Any]] = []
-    for one in found:
-        for name in one.names:
-            entries.append({"NamedResourceSpec": {"Kind": one.kind, "Value": name}})
-        if not one.names:
-            entries.append({"DiscreteResourceSpec": {"Kind": one.kind, "Value": one.count}})
+    for resource in found:
+        for name in resource.names:
+            entries.append({"NamedResourceSpec": {"Kind": resource.kind, "Value": name}})
+        if not resource.names:
+            entries.append(
+                {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
+            )
     return entries or None
 
 

@@ -71,7 +71,7 @@ def _check_states(filters: Filters) -> None:
 
 def _resolve_ids(reader: Reader, live: LiveState, filters: Filters, kind: str) -> list[str]:
     """Resolve the ids or names of services or nodes in a filter."""
-    return [find(reader, live, kind, one).id for one in filters.get(kind, ())]
+    return [find(reader, live, kind, reference).id for reference in filters.get(kind, ())]
 
 
 def _candidates(reader: Reader, services: list[str], nodes: list[str]) -> Iterable[Task]:

@@ -25,9 +25,9 @@ def disk_usage(request: HttpRequest) -> Conversation:
     containers: Containers = yield LocalOperation("containers")
     kept = yield from volumes()
     used = Counter(
-        one.task.spec.container.image
-        for one in containers.all
-        if one.task.spec.container is not None
+        container.task.spec.container.image
+        for container in containers.all
+        if container.task.spec.container is not None
     )
     usage = {
         "LayersSize": 0,
@@ -35,10 +35,12 @@ def disk_usage(request: HttpRequest) -> Conversation:
             {**show_image(name), "SharedSize": 0, "Containers": _user_count(used, name)}
             for name in sorted(names)
         ],
-        "Containers": [show_container(one, {}, containers.now) for one in containers.all],
+        "Containers": [
+            show_container(container, {}, containers.now) for container in containers.all
+        ],
         "Volumes": [
-            {**show_volume(one), "UsageData": {"RefCount": int(one.in_use), "Size": UNKNOWN}}
-            for one in kept
+            {**show_volume(volume), "UsageData": {"RefCount": int(volume.in_use), "Size": UNKNOWN}}
+            for volume in kept
         ],
         "BuildCache": [],
         "BuilderSize": 0,
@@ -55,7 +57,7 @@ def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
         kind: str, is_active: Callable[[Any], Any], size: Callable[[Any], int | None]
     ) -> dict[str, Any]:
         listed: Sequence[Any] = usage.get(kind) or ()
-        sizes = [(bool(is_active(one)), max(size(one) or 0, 0)) for one in listed]
+        sizes = [(bool(is_active(image)), max(size(image) or 0, 0)) for image in listed]
         return {
             "ActiveCount": sum(active for active, _ in sizes),
             "TotalCount": len(sizes),
@@ -66,26 +68,26 @@ def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
 
     of_images = summary(
         "Images",
-        lambda one: one.get("Containers"),
-        lambda one: one.get("Size", 0) - max(one.get("SharedSize", 0), 0),
+        lambda item: item.get("Containers"),
+        lambda item: item.get("Size", 0) - max(item.get("SharedSize", 0), 0),
     )
     return {
         **usage,
         "ImageUsage": {**of_images, "TotalSize": usage.get("LayersSize") or 0},
         "ContainerUsage": summary(
             "Containers",
-            lambda one: one.get("State") in ("running", "paused", "restarting"),
-            lambda one: one.get("SizeRw"),
+            lambda item: item.get("State") in ("running", "paused", "restarting"),
+            lambda item: item.get("SizeRw"),
         ),
         "VolumeUsage": summary(
             "Volumes",
-            lambda one: (one.get("UsageData") or {}).get("RefCount", 0) > 0,
-            lambda one: (one.get("UsageData") or {}).get("Size"),
+            lambda item: (item.get("UsageData") or {}).get("RefCount", 0) > 0,
+            lambda item: (item.get("UsageData") or {}).get("Size"),
         ),
         "BuildCacheUsage": summary(
             "BuildCache",
-            lambda one: one.get("InUse"),
-            lambda one: 0 if one.get("Shared") else one.get("Size"),
+            lambda item: item.get("InUse"),
+            lambda item: 0 if item.get("Shared") else item.get("Size"),
         ),
     }
 

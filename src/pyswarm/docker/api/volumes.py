@@ -7,10 +7,16 @@ from typing import Any
 
 from pyswarm.docker.api.bodies import STRING, Map, Struct, decode
 from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.filters import Filters, filters_of, has_labels, is_true, strict_bool
+from pyswarm.docker.api.filters import (
+    Filters,
+    filters_of,
+    has_labels,
+    is_true,
+    matches_pattern,
+    strict_bool,
+)
 from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.operations import LocalOperation
-from pyswarm.docker.api.patterns import matches
 from pyswarm.docker.api.rendering import format_time, json_response
 from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import FailedPrecondition
@@ -52,28 +58,28 @@ def list_volumes(request: HttpRequest) -> Conversation:
             invalid = "Invalid" if is_legacy_version(request.version) else "invalid"
             raise Refused(400, f"{invalid} filter 'dangling=[{word}]'")
     found = yield from volumes()
-    chosen = [show_volume(one) for one in found if _matches_filters(one, filters)]
+    chosen = [show_volume(volume) for volume in found if _matches_filters(volume, filters)]
     return json_response({"Volumes": chosen, "Warnings": None})
 
 
 _FILTER_PREDICATES: Mapping[str, Callable[[Volume, str], bool]] = {
-    "name": lambda one, value: matches(value, one.name),
-    "driver": lambda one, value: value == one.driver,
-    "dangling": lambda one, value: is_true(value) is not one.in_use,
+    "name": lambda volume, value: matches_pattern(value, volume.name),
+    "driver": lambda volume, value: value == volume.driver,
+    "dangling": lambda volume, value: is_true(value) is not volume.in_use,
 }
 
 
-def _matches_filters(one: Volume, filters: Filters) -> bool:
+def _matches_filters(volume: Volume, filters: Filters) -> bool:
     for name, test in _FILTER_PREDICATES.items():
-        if name in filters and not any(test(one, value) for value in filters[name]):
+        if name in filters and not any(test(volume, value) for value in filters[name]):
             return False
-    return has_labels(one.labels, filters.get("label", ()))
+    return has_labels(volume.labels, filters.get("label", ()))
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:
-    for one in (yield from volumes()):
-        if one.name == name:
-            return json_response(show_volume(one))
+    for volume in (yield from volumes()):
+        if volume.name == name:
+            return json_response(show_volume(volume))
     raise Refused(404, f"get {name}: no such volume")
 
 
@@ -97,7 +103,7 @@ def remove(request: HttpRequest, name: str) -> Conversation:
     """Delete an unused volume; with ``force``, a missing one is no error."""
     if is_true(request.param("force")):
         found = yield from volumes()
-        if not any(one.name == name for one in found):
+        if not any(volume.name == name for volume in found):
             return Response(204)
     try:
         yield LocalOperation("remove_volume", (name,))
@@ -112,17 +118,17 @@ def prune(request: HttpRequest) -> Conversation:
     named = any(is_true(value) for value in filters.get("all", ()))
     named = named or request.version < PRUNE_NAMED_SINCE
     gone: list[str] = []
-    for one in (yield from volumes()):
-        spared = filters.get("label!", ())
-        is_spared = bool(spared) and has_labels(one.labels, spared)
+    for volume in (yield from volumes()):
+        excluded = filters.get("label!", ())
+        is_spared = bool(excluded) and has_labels(volume.labels, excluded)
         if (
-            (named or ANONYMOUS in one.labels)
-            and not one.in_use
+            (named or ANONYMOUS in volume.labels)
+            and not volume.in_use
             and not is_spared
-            and has_labels(one.labels, filters.get("label", ()))
+            and has_labels(volume.labels, filters.get("label", ()))
         ):
-            yield LocalOperation("remove_volume", (one.name,))
-            gone.append(one.name)
+            yield LocalOperation("remove_volume", (volume.name,))
+            gone.append(volume.name)
     return json_response({"VolumesDeleted": gone, "SpaceReclaimed": 0})
 
 

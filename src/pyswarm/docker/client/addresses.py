@@ -194,9 +194,9 @@ def find_engine(
             f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
     tried = list(_find_default_socket(env))
-    there = [path for path in tried if _is_socket(path)]
-    mine = [path for path in there if os.access(path, os.R_OK | os.W_OK)]
-    for path in (*mine, *there):
+    existing = [path for path in tried if _is_socket(path)]
+    accessible = [path for path in existing if os.access(path, os.R_OK | os.W_OK)]
+    for path in (*accessible, *existing):
         return EngineAddress(f"unix://{path}")
     raise Unavailable(
         f"there is no container engine here: no socket at {', '.join(map(str, tried))}",

@@ -20,8 +20,8 @@ import trio
 
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.errors import NotFound, SwarmError, Unavailable
-from pyswarm.ioutil.errorgroups import beside
-from pyswarm.ioutil.httpclient import Reply, exchange
+from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.httpclient import HttpReply, exchange
 from pyswarm.ioutil.outcomes import with_unknown_outcome
 
 VERSION = (1, 47)
@@ -163,7 +163,7 @@ class EngineClient:
         """
         with trio.move_on_after(timeout_s):
             async with (
-                beside(self.watch),
+                run_alongside(self.watch),
                 self.open(method, path, query, body, headers=headers) as reply,
             ):
                 text = await reply.read(ANSWER_BYTES_MAX)
@@ -182,7 +182,7 @@ class EngineClient:
         body: Any = None,
         *,
         headers: Mapping[str, str] | None = None,
-    ) -> AsyncIterator[Reply]:
+    ) -> AsyncIterator[HttpReply]:
         """Send a request and yield the answer, whose body is read as it arrives. ``body`` is a JSON
         value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
         target, data, sent = await self._request(path, query, body, headers)
@@ -195,7 +195,7 @@ class EngineClient:
         type. It may take as long as the engine answers other requests. Raises as :meth:`ask` does.
         """
         headers = {"Content-Type": "application/json"} if body else {}
-        async with beside(self.watch), self._open(method, target, body, headers) as reply:
+        async with run_alongside(self.watch), self._open(method, target, body, headers) as reply:
             await _raise_for_status(reply)
             data = await reply.read(ANSWER_BYTES_MAX)
         return reply.status, data, reply.headers.get("content-type", "")
@@ -214,7 +214,7 @@ class EngineClient:
                 await _raise_for_status(reply)
                 # An engine may ignore the upgrade and answer as usual.
                 raise Unavailable(f"the engine did not upgrade the connection: {reply.status}")
-            return stream, reply.ahead
+            return stream, reply.trailing_data
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
@@ -249,7 +249,7 @@ class EngineClient:
         target: str,
         body: bytes | AsyncIterable[bytes],
         headers: Mapping[str, str],
-    ) -> AsyncIterator[Reply]:
+    ) -> AsyncIterator[HttpReply]:
         stream = await self._take_idle_connection() or await self.address.dial()
         reply = None
         try:
@@ -260,7 +260,7 @@ class EngineClient:
                 with_unknown_outcome(error)  # the engine may have received the request
             raise
         finally:
-            if self._reuses_connections and reply is not None and reply.is_over:
+            if self._reuses_connections and reply is not None and reply.is_complete:
                 self._idle_connections.append((trio.current_time(), stream))
             else:
                 await trio.aclose_forcefully(stream)
@@ -292,7 +292,7 @@ class EngineClient:
         target: str,
         body: bytes | AsyncIterable[bytes],
         headers: Mapping[str, str],
-    ) -> Reply:
+    ) -> HttpReply:
         kept = {"Connection": "keep-alive"} if self._reuses_connections else {}
         sent = {"Host": "docker", **kept, **headers}
         peer = f"the engine at {self.address}"
@@ -301,7 +301,7 @@ class EngineClient:
         return reply
 
 
-async def _raise_for_status(reply: Reply) -> None:
+async def _raise_for_status(reply: HttpReply) -> None:
     if reply.status < 400:
         return
     text = await reply.read(ANSWER_BYTES_MAX)

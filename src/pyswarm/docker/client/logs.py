@@ -25,8 +25,8 @@ from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
 from pyswarm.docker.client.output import LineAssembler, seconds, unix_time
 from pyswarm.errors import Unavailable
-from pyswarm.ioutil.errorgroups import beside
-from pyswarm.ioutil.httpclient import Reply
+from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.httpclient import HttpReply
 
 RETRY_S = 0.5
 ROUNDING_S = 1e-6  # a float cannot hold the nanoseconds of a log time
@@ -95,7 +95,7 @@ class _LogCursor:
         )
 
     @asynccontextmanager
-    async def _open(self, *, follow: bool) -> AsyncIterator[Reply]:
+    async def _open(self, *, follow: bool) -> AsyncIterator[HttpReply]:
         last, since = self.lines.last, f"{self._since:.9f}" if self._since else None
         query = {"stdout": True, "stderr": True, "timestamps": True, "follow": follow} | {
             "since": unix_time(last) if seconds(last) > self._since else since,
@@ -124,7 +124,7 @@ class _LogCursor:
         """Like :meth:`follow`, for Podman's less reliable stream."""
         if self.tail is not None:
             yield await self.read_tail(self.tail)
-        reply: Reply | None = None
+        reply: HttpReply | None = None
         data = b""
         async with AsyncExitStack() as stack:
             while await may_continue():
@@ -133,7 +133,7 @@ class _LogCursor:
                 yield self.lines.feed(data)
                 data = b""
                 with trio.CancelScope() as scope:
-                    async with beside(partial(_cancel_at_end, scope, may_continue)):
+                    async with run_alongside(partial(_cancel_at_end, scope, may_continue)):
                         # Even the head of the answer waits for the first line.
                         reply = reply or await stack.enter_async_context(self._open(follow=True))
                         data = await _receive_batch(reply)
@@ -175,7 +175,7 @@ class _LogCursor:
         return last
 
 
-async def _receive_batch(reply: Reply) -> bytes:
+async def _receive_batch(reply: HttpReply) -> bytes:
     """Return the next data with what follows it at once; b"" at the end."""
     data = bytearray(await reply.receive())
     with trio.move_on_after(BATCH_S):

@@ -19,7 +19,7 @@ def registry_context(host: str) -> ssl.SSLContext | None:
     """
     config = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
     directories = (SYSTEM_DIRECTORY / host, config / "docker/certs.d" / host)  # rootless Docker's
-    files = [file for one in directories for file in _certificates_in(one)]
+    files = [file for directory in directories for file in _certificates_in(directory)]
     if not files:
         return None
     context = ssl.create_default_context()
@@ -41,6 +41,6 @@ def registry_context(host: str) -> ssl.SSLContext | None:
 
 def _certificates_in(directory: Path) -> list[Path]:
     try:
-        return sorted(one for one in directory.iterdir() if one.suffix in (".crt", ".cert"))
+        return sorted(file for file in directory.iterdir() if file.suffix in (".crt", ".cert"))
     except OSError:  # it is missing, or belongs to another user
         return []

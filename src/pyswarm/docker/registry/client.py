@@ -187,8 +187,8 @@ class RegistryClient:
             address = ip_address(name)
         except ValueError:
             return False
-        networks = [one for one in self._insecure if "/" in one]
-        return any(address in ip_network(one, strict=False) for one in networks)
+        networks = [host for host in self._insecure if "/" in host]
+        return any(address in ip_network(network, strict=False) for network in networks)
 
     def _context(self, url: str, plain: bool) -> ssl.SSLContext | None:
         if self._tls is not None or not plain:
@@ -396,5 +396,5 @@ def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
         found = [Platform(str(e.get("os", "")), str(e.get("architecture", ""))) for e in entries]
     except (ValueError, LookupError, TypeError, AttributeError):
         return ()
-    known = [one for one in found if one.os not in ("", "unknown")]
+    known = [platform for platform in found if platform.os not in ("", "unknown")]
     return tuple(dict.fromkeys(known))

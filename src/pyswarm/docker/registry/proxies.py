@@ -25,7 +25,7 @@ def proxy_for(url: SplitResult, env: Mapping[str, str]) -> SplitResult | None:
     name = f"{url.scheme.upper()}_PROXY"
     text = _variable(env, name)
     exceptions = ["localhost", "127.0.0.0/8", "::1", *_variable(env, "NO_PROXY").split(",")]
-    if not text or any(_matches(one.strip().lower(), url) for one in exceptions):
+    if not text or any(_matches(exception.strip().lower(), url) for exception in exceptions):
         return None
     with suppress(ValueError):
         proxy = urlsplit(text if "://" in text else f"http://{text}")

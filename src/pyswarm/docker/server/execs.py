@@ -72,26 +72,26 @@ class Execs:
     def show(self, id: str) -> Exec | None:
         """Return a command's state; None if it is unknown or forgotten."""
         self._expire_records()
-        one = self._records.get(id)
-        if one is None:
+        record = self._records.get(id)
+        if record is None:
             return None
         return Exec(
             id=id,
-            task_id=one.task_id,
-            container_id=one.container_id,
-            command=one.command,
-            has_started=one.has_started,
-            exit_code=one.exit_code,
-            pid=one.execution.pid if one.execution is not None else 0,
+            task_id=record.task_id,
+            container_id=record.container_id,
+            command=record.command,
+            has_started=record.has_started,
+            exit_code=record.exit_code,
+            pid=record.execution.pid if record.execution is not None else 0,
         )
 
     async def start(self, id: str) -> None:
         """Start a command without attached streams. Raises ``Refused``."""
-        one = self._records[id]
-        one.has_started = True
-        quiet = attrs.evolve(one.command, tty=False, stdin=False, stdout=False, stderr=False)
+        record = self._records[id]
+        record.has_started = True
+        quiet = attrs.evolve(record.command, tty=False, stdin=False, stdout=False, stderr=False)
         try:
-            await self._launch(one, quiet)
+            await self._launch(record, quiet)
         except TaskFailed as problem:
             if not problem.exit_code:
                 raise
@@ -99,10 +99,12 @@ class Execs:
 
     def run(self, operation: RunExec) -> ExecStreams:
         """Start a command with attached streams, and return them."""
-        one = self._records[operation.exec_id]
-        one.has_started = True
-        size = operation.size if all(operation.size) else one.command.size
-        return ExecStreams(one, lambda: self._launch(one, attrs.evolve(one.command, size=size)))
+        record = self._records[operation.exec_id]
+        record.has_started = True
+        size = operation.size if all(operation.size) else record.command.size
+        return ExecStreams(
+            record, lambda: self._launch(record, attrs.evolve(record.command, size=size))
+        )
 
     def resize(self, id: str, rows: int, columns: int) -> None:
         """Resize the terminal."""
@@ -118,25 +120,25 @@ class Execs:
             raise Unimplemented("exec: tasks of this node are not processes")
         return executor
 
-    async def _launch(self, one: _ExecRecord, command: Command) -> Execution:
+    async def _launch(self, record: _ExecRecord, command: Command) -> Execution:
         try:
-            one.execution = await self._command_executor().execute(one.task_id, command)
+            record.execution = await self._command_executor().execute(record.task_id, command)
         except BaseException as problem:
             code = problem.exit_code if isinstance(problem, TaskFailed) else 0
-            one.start_error_code = code or CANNOT_RUN
+            record.start_error_code = code or CANNOT_RUN
             raise
-        return one.execution
+        return record.execution
 
     def _expire_records(self) -> None:
         now = self._clock.monotonic()
-        for one in list(self._records.values()):
-            if one.is_running:
-                one.idle_since = now
-            elif one.idle_since + RETENTION_S <= now:
-                del self._records[one.id]
+        for record in list(self._records.values()):
+            if record.is_running:
+                record.idle_since = now
+            elif record.idle_since + RETENTION_S <= now:
+                del self._records[record.id]
 
     def _make_room(self) -> None:
-        oldest = next((one for one in self._records.values() if not one.is_running), None)
+        oldest = next((record for record in self._records.values() if not record.is_running), None)
         if oldest is None:
             raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
         del self._records[oldest.id]
@@ -145,8 +147,8 @@ class Execs:
 class ExecStreams:
     """The streams of a command: an asynchronous iterator over its output, which accepts input."""
 
-    def __init__(self, one: _ExecRecord, launch: Callable[[], Awaitable[Execution]]) -> None:
-        self._record = one
+    def __init__(self, record: _ExecRecord, launch: Callable[[], Awaitable[Execution]]) -> None:
+        self._record = record
         self._launch = launch
         self._execution: Execution | None = None
         self._launched = trio.Event()

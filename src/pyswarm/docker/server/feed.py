@@ -92,7 +92,7 @@ class CommitFeed:
                 "a snapshot replaced the store", hint="list the objects and start a new watch"
             )
         begin = self._since or 0.0
-        self._ready.extend(one for one in self._watch.take() if one.stamp >= begin)
+        self._ready.extend(commit for commit in self._watch.take() if commit.stamp >= begin)
 
     def _close_watch(self) -> None:
         if self._watch is not None:

@@ -107,7 +107,7 @@ class LocalNode:
         if member is None:
             return local.AttachedNetworks()
         agent = member.node.machine.agent
-        attached = [one for one in agent.networks if not one.is_node_local]
+        attached = [network for network in agent.networks if not network.is_node_local]
         tasks = [
             replace(task, state=TaskState.RUNNING, container_id=container_id)
             for container_id in member.node.attachments.containers()
@@ -120,7 +120,7 @@ class LocalNode:
     def with_counts(self, facts: HostInfo) -> HostInfo:
         """Return the facts with the numbers of containers and images, and the executor's mode."""
         found = self.containers()
-        running = sum(1 for one in found if one.task.state is TaskState.RUNNING)
+        running = sum(1 for container in found if container.task.state is TaskState.RUNNING)
         try:
             executor = self._executor()
             images = len(images_of(executor))
@@ -145,7 +145,14 @@ class LocalNode:
                 continue
             if status.state >= TaskState.READY and status.state not in NEVER_STARTED:
                 found.append(_container(node, _expand_task(node, task, status)))
-        found.sort(key=lambda one: (one.created_at, one.task.created_at, one.task.id), reverse=True)
+        found.sort(
+            key=lambda container: (
+                container.created_at,
+                container.task.created_at,
+                container.task.id,
+            ),
+            reverse=True,
+        )
         return tuple(found)
 
     async def _signal(self, executor: Executor, task_id: str, name: str) -> None:
@@ -189,7 +196,7 @@ class LocalNode:
             await _require_volumes(executor).create_volume(name, labels, options)
         except SwarmError as problem:
             raise InvalidArgument(problem.message) from None
-        return next(one for one in await volumes_of(executor) if one.name == name)
+        return next(volume for volume in await volumes_of(executor) if volume.name == name)
 
     # -- streams
 
@@ -298,7 +305,9 @@ async def volumes_of(executor: Executor) -> tuple[Volume, ...]:
     if not isinstance(executor, HasVolumes):
         return ()
     in_use = executor.volumes_in_use
-    return tuple(attrs.evolve(one, in_use=one.name in in_use) for one in await executor.volumes())
+    return tuple(
+        attrs.evolve(volume, in_use=volume.name in in_use) for volume in await executor.volumes()
+    )
 
 
 def _require_volumes(executor: Executor) -> HasVolumes:

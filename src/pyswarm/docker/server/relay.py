@@ -27,9 +27,9 @@ from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields, items
 from pyswarm.docker.server.combined.routes import CombinedRoutes, Exchange, is_combined
 from pyswarm.docker.server.engine_events import engine_events
-from pyswarm.docker.server.translation import Translator
+from pyswarm.docker.server.translation import VersionTranslator
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")
@@ -62,7 +62,7 @@ class EngineRelay:
         self._respond = respond
         self._combined = combined
         self._refuses = refuses
-        self.translator: Translator = Translator(client)
+        self.translator: VersionTranslator = VersionTranslator(client)
 
     def is_theirs(self, target: str) -> bool:
         """Return whether a request's connection is joined to the engine's."""
@@ -121,7 +121,7 @@ class EngineRelay:
     async def _receive_first_bytes(self, engine: trio.abc.ReceiveStream) -> bytes:
         """Return the engine's first bytes, however long they take, as long as it answers other
         requests. Raises ``Unavailable`` if it hangs."""
-        async with beside(self._client.watch):
+        async with run_alongside(self._client.watch):
             return bytes(await engine.receive_some(CHUNK_BYTES))
 
     # -- about both

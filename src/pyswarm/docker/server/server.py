@@ -39,7 +39,7 @@ from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
 from pyswarm.ioutil.listener import (
-    Address,
+    ListenAddress,
     SocketStream,
     accept_all,
     listening,
@@ -67,7 +67,7 @@ from pyswarm.version import version
 logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 
-class HostConfig(Protocol):
+class NodeHostConfig(Protocol):
     """The host's configuration, as the Engine reads it."""
 
     @property
@@ -78,7 +78,7 @@ class NodeHost(Protocol):
     """A process that may be a node: :class:`pyswarm.daemon.Host`."""
 
     @property
-    def config(self) -> HostConfig: ...
+    def config(self) -> NodeHostConfig: ...
 
     def state(self) -> HostStatus:
         """Return the host's current state, without waiting."""
@@ -122,10 +122,10 @@ class Engine:
         self._local = LocalNode(host.node, host.executor, self.clock)
         self._performers: dict[type, Callable[[Any], Awaitable[Any]]] = {
             operations.Submit: self._submit,
-            operations.Seal: self._seal,
+            operations.SealPayload: self._seal,
             operations.OpenSealed: self._open_sealed,
             operations.CheckDriver: self._check_driver,
-            operations.Prepare: self._prepare,
+            operations.PrepareSpec: self._prepare,
             operations.ChangeSwarm: self._change_swarm,
             operations.ShowUnlockKey: self._show_unlock_key,
             operations.ResolveImage: self._resolve_image,
@@ -212,7 +212,7 @@ class Engine:
     async def _submit(self, operation: operations.Submit) -> Any:
         return await self.host.member().node.request(operation.body)  # a daemon has no other loop
 
-    async def _seal(self, operation: operations.Seal) -> Any:
+    async def _seal(self, operation: operations.SealPayload) -> Any:
         # A manager that knows its swarm has the key.
         return self.host.member().node.seal(operation.data)
 
@@ -222,7 +222,9 @@ class Engine:
     async def _check_driver(self, operation: operations.CheckDriver) -> None:
         self.host.member().node.drivers.check(operation.name)
 
-    async def _prepare(self, operation: operations.Prepare) -> tuple[ServiceSpec, tuple[str, ...]]:
+    async def _prepare(
+        self, operation: operations.PrepareSpec
+    ) -> tuple[ServiceSpec, tuple[str, ...]]:
         member = self.host.member()
         spec = operation.spec
         if operation.auth and spec.task.container is not None:
@@ -334,7 +336,7 @@ class _Reachability(Mapping[str, str]):
     def _all(self) -> dict[str, str]:
         if self._found is None:
             managers = managers_of(self._member.node)
-            self._found = {one.node_id: one.reachability for one in managers}
+            self._found = {manager.node_id: manager.reachability for manager in managers}
         return self._found
 
     def __getitem__(self, node_id: str) -> str:
@@ -405,8 +407,8 @@ async def serve(
     Raises ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for bad addresses.
     """
     has_tls = tls is not None
-    endpoints = [parse_address(one, tls=has_tls) for one in addresses]
-    read_only_endpoints = [parse_address(one, tls=has_tls) for one in read_only_addresses]
+    endpoints = [parse_address(address, tls=has_tls) for address in addresses]
+    read_only_endpoints = [parse_address(address, tls=has_tls) for address in read_only_addresses]
     engine = Engine(host, images=images)
     common_headers, clock = default_headers(), engine.clock.realtime
     respond: Respond = engine.respond
@@ -453,12 +455,15 @@ def _running_node(host: NodeHost) -> RunningNode | None:
     return member.node if member is not None and member.node.halted is None else None
 
 
-def _first_path(endpoints: Sequence[Address]) -> str:
+def _first_path(endpoints: Sequence[ListenAddress]) -> str:
     return next((endpoint.path for endpoint in endpoints if endpoint.path), "")
 
 
 def _acceptors(
-    endpoints: Sequence[Address], unix: HttpServer, tcp: HttpServer, tls: ssl.SSLContext | None
+    endpoints: Sequence[ListenAddress],
+    unix: HttpServer,
+    tcp: HttpServer,
+    tls: ssl.SSLContext | None,
 ) -> list[Callable[[socket.socket], Awaitable[None]]]:
     """Return for each place the function that serves its socket. They share a connection limit."""
     over_unix, over_tcp = partial(_serve_client, unix), partial(_serve_client, tcp)

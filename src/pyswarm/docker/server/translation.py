@@ -58,7 +58,7 @@ PARAMETERS_SINCE: Mapping[tuple[str, str, str], ApiVersion] = {
 """Query parameters that older engines ignore, by the first and last part ("": any) of the path."""
 
 
-class Translator:
+class VersionTranslator:
     """Adapts requests to the versions of one engine."""
 
     def __init__(self, client: EngineClient) -> None:
@@ -183,7 +183,7 @@ def _is_set(value: Any, path: Sequence[str]) -> bool:
     if not path:
         return bool(value)
     if isinstance(value, list):
-        return any(_is_set(one, path) for one in value)
+        return any(_is_set(item, path) for item in value)
     return _is_set(fields(value).get(path[0]), path[1:]) if isinstance(value, dict) else False
 
 

@@ -27,15 +27,15 @@ again, since Podman recreates an exited container for a client that attaches."""
 
 
 async def attach(
-    client: EngineClient, found: Mapping[str, Any], wait: Callable[[], Awaitable[Exited]]
+    client: EngineClient, details: Mapping[str, Any], wait: Callable[[], Awaitable[Exited]]
 ) -> ContainerAttachment:
-    """Connect to the container that the engine describes as ``found``; ``wait`` waits for its end.
-    Raises :class:`TaskFailed` if it does not run."""
-    state, config = fields(found, "State"), fields(found, "Config")
+    """Connect to the container that the engine describes as ``details``; ``wait`` waits for its
+    end. Raises :class:`TaskFailed` if it does not run."""
+    state, config = fields(details, "State"), fields(details, "Config")
     if not state.get("Running"):
         raise TaskFailed("the task does not run")
     streams = Command(argv=(), tty=bool(config.get("Tty")), stdin=bool(config.get("OpenStdin")))
-    made = ContainerAttachment(client, f"/containers/{found['Id']}", streams, wait)
+    made = ContainerAttachment(client, f"/containers/{details['Id']}", streams, wait)
     made.pid = int(state.get("Pid") or 0)
     await made.begin()
     return made

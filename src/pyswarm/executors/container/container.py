@@ -34,7 +34,7 @@ from pyswarm.executors.container.states import (
     start_status,
 )
 from pyswarm.executors.container.watch import EngineWatch
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 
 RETRY_DELAY_S = 1.0  # the delay before retrying an engine that did not answer
 
@@ -43,7 +43,7 @@ START_ERRORS = {"a command that was not found": NOT_FOUND, "OCI permission denie
 
 
 @attrs.define(eq=False)
-class Container:
+class TaskContainer:
     """The container of one task. ``began`` is set when it was started, or never will be."""
 
     client: EngineClient
@@ -66,18 +66,18 @@ class Container:
     disconnects_seen: int | None = None
     """The value of ``watch.disconnects`` when the container was last seen running."""
 
-    def adopt(self, found: Mapping[str, Any]) -> None:
+    def adopt(self, details: Mapping[str, Any]) -> None:
         """Take over the settings and the state of a container that another process created."""
-        config = fields(found, "Config")
+        config = fields(details, "Config")
         self.stop_signal = str(config.get("StopSignal") or self.stop_signal)
         grace = config.get("StopTimeout")
         self.grace_s = self.grace_s if grace is None else float(grace)
         self.is_terminal = bool(config.get("Tty"))
-        mounts = [one for one in items(found.get("Mounts")) if one.get("Type") == "volume"]
-        self.volumes = tuple(str(one.get("Name")) for one in mounts)
-        if fields(found, "State").get("Status") != "created":
-            self.started = start_status(found)
-            self._check_health(found)
+        mounts = [mount for mount in items(details.get("Mounts")) if mount.get("Type") == "volume"]
+        self.volumes = tuple(str(mount.get("Name")) for mount in mounts)
+        if fields(details, "State").get("Status") != "created":
+            self.started = start_status(details)
+            self._check_health(details)
             self.began.set()
 
     async def start(self, mounted: Callable[[], None]) -> Mapping[str, Any]:
@@ -92,40 +92,40 @@ class Container:
             code = int(state.get("ExitCode") or next(implied, 0))
             raise TaskFailed(refusal.message, exit_code=code) from None
         mounted()
-        found = await self.inspect()
-        self.started = start_status(found)
-        if lost := dropped_limits(self.requested_host_config, found, self.client.lacks):
+        details = await self.inspect()
+        self.started = start_status(details)
+        if lost := dropped_limits(self.requested_host_config, details, self.client.lacks):
             self.warn(f"the engine does not apply its {', '.join(lost)}")
-        self._check_health(found)
+        self._check_health(details)
         self.began.set()
-        return found
+        return details
 
-    async def wait_healthy(self, found: Mapping[str, Any]) -> None:
+    async def wait_healthy(self, details: Mapping[str, Any]) -> None:
         """Wait until the container is healthy, and report failed checks."""
-        async with beside(partial(report_failures, self.client, found, self.progress)):
-            found = await self.until(lambda found: health_of(found) != "starting")
-        state = fields(found, "State")
-        if health_of(found) == "unhealthy":
+        async with run_alongside(partial(report_failures, self.client, details, self.progress)):
+            details = await self.until(lambda details: health_of(details) != "starting")
+        state = fields(details, "State")
+        if health_of(details) == "unhealthy":
             await self.end()
-            ended = unhealthy_exit(found)
+            ended = unhealthy_exit(details)
             raise TaskFailed(exit_error(ended), exit_code=ended.code, note=ended.note)
-        if has_ended(state) and health_of(found) and state.get("ExitCode"):
-            ended = exit_status(found, is_podman=self.client.is_podman)
+        if has_ended(state) and health_of(details) and state.get("ExitCode"):
+            ended = exit_status(details, is_podman=self.client.is_podman)
             raise TaskFailed(exit_error(ended), exit_code=ended.code)
 
     async def wait(self) -> Exited:
         """Wait for its end; end it if it becomes unhealthy."""
         try:
-            found = await self.until(lambda found: health_of(found) == "unhealthy")
+            details = await self.until(lambda details: health_of(details) == "unhealthy")
         except TaskGone:  # by ``docker rm --force``, before its end was seen
             return Exited(KILLED, "its container was removed")
-        if has_ended(fields(found, "State")):
-            ended = exit_status(found, is_podman=self.client.is_podman)
+        if has_ended(fields(details, "State")):
+            ended = exit_status(details, is_podman=self.client.is_podman)
             if ended.code == 0 and self._has_ended_with_engine():
                 return Exited(KILLED, "it was stopped with its engine")
             return ended
         await self.end()
-        return unhealthy_exit(found)
+        return unhealthy_exit(details)
 
     def _has_ended_with_engine(self) -> bool:
         """Return whether it ended while an engine that stops its containers on exit was away. A
@@ -162,24 +162,24 @@ class Container:
         self.began.set()
         return is_live(state)
 
-    def _check_health(self, found: Mapping[str, Any]) -> None:
-        if self.client.is_podman and has_healthcheck(found):
-            report = partial(self.watch.notify, str(found["Id"]))
-            trio.lowlevel.spawn_system_task(run_checks, self.client, found, report)
+    def _check_health(self, details: Mapping[str, Any]) -> None:
+        if self.client.is_podman and has_healthcheck(details):
+            report = partial(self.watch.notify, str(details["Id"]))
+            trio.lowlevel.spawn_system_task(run_checks, self.client, details, report)
 
     async def inspect(self) -> Mapping[str, Any]:
         """Return the engine's description. Raises :class:`TaskGone`."""
         try:
-            found = await self.client.ask("GET", f"/containers/{self.container_id}/json")
+            details = await self.client.ask("GET", f"/containers/{self.container_id}/json")
         except NoSuchObject:
             raise gone_error(self.task_id) from None
-        assert isinstance(found, dict)
-        if is_live(fields(found, "State")):
+        assert isinstance(details, dict)
+        if is_live(fields(details, "State")):
             self.disconnects_seen = self.watch.disconnects
-        return found
+        return details
 
     async def until(
-        self, is_decided: Callable[[Mapping[str, Any]], bool] = lambda found: False
+        self, is_decided: Callable[[Mapping[str, Any]], bool] = lambda details: False
     ) -> Mapping[str, Any]:
         """Return the engine's description once the container has exited or ``is_decided`` returns
         True for it. An unreachable engine is retried, because its containers may still run."""
@@ -188,9 +188,9 @@ class Container:
                 pause = math.inf
                 await self.watch.wait_open()
                 try:
-                    found = await self.inspect()
-                    if has_ended(fields(found, "State")) or is_decided(found):
-                        return found
+                    details = await self.inspect()
+                    if has_ended(fields(details, "State")) or is_decided(details):
+                        return details
                 except Unavailable:
                     pause = RETRY_DELAY_S
                 with trio.move_on_after(pause):

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from pyswarm.docker.client.engine import ANSWER_BYTES_MAX, EngineClient, EngineRefusal, NoSuchObject
 from pyswarm.errors import FailedPrecondition, NotFound
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 
 
 async def copy_out(
@@ -34,7 +34,7 @@ async def copy_in(
         if client.is_podman:  # Podman would create a missing directory
             await client.ask("HEAD", target, query)
         async with (
-            beside(client.watch),
+            run_alongside(client.watch),
             client.open("PUT", target, query, archive) as reply,
         ):
             await reply.read(ANSWER_BYTES_MAX)

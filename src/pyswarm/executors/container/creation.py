@@ -106,7 +106,9 @@ def create_body(
 def _environment(task: TaskContext) -> dict[str, str]:
     """Return the variables. A program finds its files by the same ones as in a task that is a
     process."""
-    places = {f"PYSWARM_MOUNT_{n}": one.target for n, one in enumerate(task.container.mounts, 1)}
+    places = {
+        f"PYSWARM_MOUNT_{n}": mount.target for n, mount in enumerate(task.container.mounts, 1)
+    }
     if task.secrets:
         places["PYSWARM_SECRETS_DIR"] = SECRETS_ROOT
     return {**places, **task.env}
@@ -149,7 +151,7 @@ def _ulimits(ulimits: Sequence[Ulimit], is_podman: bool) -> Iterator[dict[str, A
     """Yield the limits. If any is set, Podman raises ``nofile`` and ``nproc`` to a million, and
     fails without the right to do so; so both are set to Podman's defaults for containers without
     limits."""
-    given = {one.name: (one.soft, one.hard) for one in ulimits}
+    given = {ulimit.name: (ulimit.soft, ulimit.hard) for ulimit in ulimits}
     if given and is_podman:
         files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         processes = resource.getrlimit(resource.RLIMIT_NPROC)[1]

@@ -75,7 +75,7 @@ def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
         if overrides.memory_bytes is not None
         else int(info.get("MemTotal") or 0)
     )
-    labels = dict(str(one).partition("=")[::2] for one in items(info.get("Labels")))
+    labels = dict(str(label).partition("=")[::2] for label in items(info.get("Labels")))
     plugins = {
         Plugin(kind, str(name))
         for kind, names in (info.get("Plugins") or {}).items()
@@ -93,7 +93,7 @@ def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
         Resources(round(cpus * NANO), memory, overrides.generic),
         str(info.get("ServerVersion") or ""),
         {**labels, **overrides.labels},
-        tuple(sorted(plugins, key=lambda one: (one.type, one.name))),
+        tuple(sorted(plugins, key=lambda plugin: (plugin.type, plugin.name))),
     )
 
 

@@ -37,7 +37,7 @@ from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, ite
 from pyswarm.docker.client.logs import is_running, read_lines
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.attachments import ContainerAttachment, attach
-from pyswarm.executors.container.container import Container
+from pyswarm.executors.container.container import TaskContainer
 from pyswarm.executors.container.copies import copy_in, copy_out
 from pyswarm.executors.container.creation import create_body, podman_loses_no_copy
 from pyswarm.executors.container.description import Overrides, describe_engine, read_description
@@ -109,7 +109,7 @@ class ContainerExecutor(Recreatable):
         self._files = TaskFiles(self.client.address)
         self._namespaces = TaskNamespaces(self.client)
         self._networks = LocalNetworks(self.client)
-        self._tasks: dict[str, Container] = {}
+        self._tasks: dict[str, TaskContainer] = {}
         self._warned: set[tuple[str, str]] = set()
         self._is_persistent = self._closed = False
 
@@ -165,24 +165,26 @@ class ContainerExecutor(Recreatable):
             return
         is_new = self._leftovers.is_new(task.id)
         with engine_errors(TaskRejected):
-            found = None if is_new else await find(self.client, TASK_LABEL, task.id)
-            if found is not None and found["State"] != "created":
-                await self._adopt(task.id, found["Id"])
+            details = None if is_new else await find(self.client, TASK_LABEL, task.id)
+            if details is not None and details["State"] != "created":
+                await self._adopt(task.id, details["Id"])
                 return
             auth = task.registry_auth or task.container.registry_auth
             name, image = await self._images.ensure(task.container.image, auth, task.progress)
             command_line(image, task)
             await self.client.version()
             check(task.container, self.client.api, is_podman=self.client.is_podman)
-            if found is not None:  # its files were lost with the node process that created it
+            if details is not None:  # its files were lost with the node process that created it
                 with shield_request():
-                    await delete(self.client, found["Id"])
+                    await delete(self.client, details["Id"])
             self._tasks[task.id] = await self._create_on_networks(task, name, image)
 
-    async def _create_on_networks(self, task: TaskContext, name: str, image: Image) -> Container:
+    async def _create_on_networks(
+        self, task: TaskContext, name: str, image: Image
+    ) -> TaskContainer:
         """Create a task's container and its networks; after an error, remove what was created."""
         labels = {} if self._is_persistent else {PROCESS_LABEL: this_process()}
-        made: list[Container] = []
+        made: list[TaskContainer] = []
 
         async def create_in(network: str, endpoints: Endpoints = MappingProxyType({})) -> str:
             with shield_request():
@@ -206,8 +208,8 @@ class ContainerExecutor(Recreatable):
         except BaseException:
             self._files.forget(task.id)
             with suppress(SwarmError), shield_request():
-                for one in made:
-                    await delete(self.client, one.container_id)
+                for own_task in made:
+                    await delete(self.client, own_task.container_id)
                 await self._namespaces.leave(task.id)
             raise
         return made[0]
@@ -220,7 +222,7 @@ class ContainerExecutor(Recreatable):
         labels: Mapping[str, str],
         network: str,
         endpoints: Endpoints,
-    ) -> Container:
+    ) -> TaskContainer:
         await prepare_mounts(self.client, task.container.mounts)
         if self.client.is_podman and podman_loses_no_copy(task.container.mounts):
             self._warn(task, "Podman applies no_copy only to a named volume at a path without ':'")
@@ -246,7 +248,7 @@ class ContainerExecutor(Recreatable):
             )
         for warning in items(made.get("Warnings")):
             self._warn(task, f"the engine says: {warning}")
-        return Container(
+        return TaskContainer(
             self.client,
             self._watch,
             task.id,
@@ -254,7 +256,7 @@ class ContainerExecutor(Recreatable):
             stop_signal=task.container.stop_signal or image.stop_signal or "SIGTERM",
             grace_s=task.stop_grace_seconds,
             is_terminal=task.container.tty,
-            volumes=tuple(one.source for one in task.container.mounts if one.source),
+            volumes=tuple(mount.source for mount in task.container.mounts if mount.source),
             progress=task.progress,
             requested_host_config=body["HostConfig"],
             warn=partial(self._warn, task),
@@ -280,10 +282,10 @@ class ContainerExecutor(Recreatable):
             with engine_errors(TaskFailed):
                 try:
                     with shield_request():
-                        found = await task.start(partial(self._files.forget, task_id))
-                    self._files.leave_placeholders(task_id, found)
-                    if health_of(found):
-                        await task.wait_healthy(found)
+                        details = await task.start(partial(self._files.forget, task_id))
+                    self._files.leave_placeholders(task_id, details)
+                    if health_of(details):
+                        await task.wait_healthy(details)
                 except TaskFailed:
                     await self._namespaces.leave(task_id)
                     raise
@@ -302,9 +304,9 @@ class ContainerExecutor(Recreatable):
     async def rejoin(self, task: TaskContext, /) -> None:
         """Reattach a container that survived a restart of its node to its task's networks."""
         own = await self._get(task.id)
-        found = await own.inspect()
-        if is_live(fields(found, "State")) and self._namespaces.adopt(task.id, found):
-            own.address = await self._namespaces.complete(in_container(task), found)
+        details = await own.inspect()
+        if is_live(fields(details, "State")) and self._namespaces.adopt(task.id, details):
+            own.address = await self._namespaces.complete(in_container(task), details)
 
     async def shutdown(self, task_id: str, /) -> None:
         task = await self._get(task_id)
@@ -425,8 +427,8 @@ class ContainerExecutor(Recreatable):
         """Return the streams of a running task's main process. Raises :class:`TaskFailed`."""
         task = await self._get(task_id)
         with engine_errors(TaskFailed):
-            found = await task.inspect()
-            return await attach(self.client, found, partial(self.wait, task_id))
+            details = await task.inspect()
+            return await attach(self.client, details, partial(self.wait, task_id))
 
     async def copy_out(self, task_id: str, path: str, /) -> AsyncGenerator[bytes, None]:
         """Yield a tar archive of a task's file or directory. Raises ``NotFound``."""
@@ -498,27 +500,27 @@ class ContainerExecutor(Recreatable):
 
     # -- inside
 
-    async def _get(self, task_id: str) -> Container:
+    async def _get(self, task_id: str) -> TaskContainer:
         """Return the task, perhaps from before a restart of this node."""
         task = self._tasks.get(task_id)
         if task is None:
             with engine_errors(TaskFailed):
-                found = await find(self.client, TASK_LABEL, task_id)
-                if found is None:
+                details = await find(self.client, TASK_LABEL, task_id)
+                if details is None:
                     raise gone_error(task_id)
-                task = await self._adopt(task_id, found["Id"])
+                task = await self._adopt(task_id, details["Id"])
         return task
 
-    async def _adopt(self, task_id: str, container_id: str) -> Container:
+    async def _adopt(self, task_id: str, container_id: str) -> TaskContainer:
         """Take over a container that another process created, and return its state."""
-        task = Container(self.client, self._watch, task_id, container_id)
-        found = await task.inspect()
+        task = TaskContainer(self.client, self._watch, task_id, container_id)
+        details = await task.inspect()
         if task_id in self._tasks:  # a concurrent call was faster, and may have set the address
             return self._tasks[task_id]
         self._tasks[task_id] = task
-        self._namespaces.adopt(task_id, found)
-        self._networks.adopt(task_id, found)
-        task.adopt(found)
+        self._namespaces.adopt(task_id, details)
+        self._networks.adopt(task_id, details)
+        task.adopt(details)
         if task.started is not None:
-            self._files.leave_placeholders(task_id, found)
+            self._files.leave_placeholders(task_id, details)
         return task

@@ -107,7 +107,7 @@ def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = Fal
 
 def _has(value: Any, path: Sequence[str]) -> bool:
     if isinstance(value, tuple):
-        return any(_has(one, path) for one in value)
+        return any(_has(item, path) for item in value)
     if value is None or not path:
         return bool(value)
     return _has(getattr(value, path[0]), path[1:])

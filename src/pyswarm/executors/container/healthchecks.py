@@ -32,58 +32,58 @@ NANO = 1_000_000_000
 POLL_S = 2.0  # the interval between two polls of a container that starts
 
 
-def has_healthcheck(found: Mapping[str, Any]) -> bool:
+def has_healthcheck(details: Mapping[str, Any]) -> bool:
     """Return whether a container has a health check."""
-    test = items(fields(found, "Config", "Healthcheck").get("Test"))
+    test = items(fields(details, "Config", "Healthcheck").get("Test"))
     return bool(test) and test[0] != "NONE"
 
 
-def health_of(found: Mapping[str, Any]) -> str:
+def health_of(details: Mapping[str, Any]) -> str:
     """Return ``starting``, ``healthy``, ``unhealthy``, or "" without a check."""
-    status = str(fields(found, "State", "Health").get("Status") or "")
+    status = str(fields(details, "State", "Health").get("Status") or "")
     return "" if status == "none" else status
 
 
-def failure_note(found: Mapping[str, Any]) -> str:
+def failure_note(details: Mapping[str, Any]) -> str:
     """Return a readable note on a container's failed checks; "" if the last one succeeded."""
-    health, check = fields(found, "State", "Health"), fields(found, "Config", "Healthcheck")
+    health, check = fields(details, "State", "Health"), fields(details, "Config", "Healthcheck")
     last = items(health.get("Log"))[-1:]
     if not last or not last[0].get("ExitCode"):
         return ""
     failures, retries = int(health.get("FailingStreak") or 0), int(check.get("Retries") or 0)
     why = probe_failure(int(last[0]["ExitCode"]), str(last[0].get("Output") or ""))
-    is_ill = health_of(found) == "unhealthy"  # engines know more states than tasks have
+    is_ill = health_of(details) == "unhealthy"  # engines know more states than tasks have
     state = HealthState.UNHEALTHY if is_ill else HealthState.STARTING
     return health_note(state, failures, retries, why)
 
 
-def unhealthy_exit(found: Mapping[str, Any]) -> Exited:
+def unhealthy_exit(details: Mapping[str, Any]) -> Exited:
     """Return the exit of a task that was ended because its container was unhealthy."""
-    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, failure_note(found))
+    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, failure_note(details))
 
 
 async def report_failures(
-    client: EngineClient, found: Mapping[str, Any], report: Callable[[str], None]
+    client: EngineClient, details: Mapping[str, Any], report: Callable[[str], None]
 ) -> None:
     """Report how many checks of a starting container have failed. This polls, since Docker's events
     of checks come before their results."""
     reported = ""
-    while health_of(found) == "starting":
+    while health_of(details) == "starting":
         await trio.sleep(POLL_S)
         with suppress(SwarmError):
-            found = await client.ask("GET", f"/containers/{found['Id']}/json")
-        note = failure_note(found)
-        if health_of(found) == "starting" and (count := note.partition(":")[0]) != reported:
+            details = await client.ask("GET", f"/containers/{details['Id']}/json")
+        note = failure_note(details)
+        if health_of(details) == "starting" and (count := note.partition(":")[0]) != reported:
             reported = count
             report(note)
 
 
 async def run_checks(
-    client: EngineClient, found: Mapping[str, Any], report: Callable[[], None]
+    client: EngineClient, details: Mapping[str, Any], report: Callable[[], None]
 ) -> None:
     """Request checks until the container has ended. ``report`` is called after each."""
-    container_id = str(found["Id"])
-    interval = fields(found, "Config", "Healthcheck").get("Interval") or INTERVAL_SECONDS * NANO
+    container_id = str(details["Id"])
+    interval = fields(details, "Config", "Healthcheck").get("Interval") or INTERVAL_SECONDS * NANO
     seen: object = None
     while True:
         await trio.sleep(interval / NANO)

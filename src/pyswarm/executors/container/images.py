@@ -84,7 +84,7 @@ def api_name(reference: ImageReference) -> str:
 
 def image_of(name: str, config: Mapping[str, Any]) -> Image:
     """Return an image from the engine's answer."""
-    pairs = [str(one).partition("=") for one in items(config.get("Env"))]
+    pairs = [str(variable).partition("=") for variable in items(config.get("Env"))]
     return Image(
         entrypoint=tuple(items(config.get("Entrypoint"))),
         command=tuple(items(config.get("Cmd"))),

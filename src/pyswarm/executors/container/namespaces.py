@@ -118,13 +118,13 @@ class Holders:
         await self._client.ask("POST", f"/containers/{holder}/start")
         until = trio.current_time() + START_TIMEOUT_S
         while True:
-            found = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
-            state = fields(found, "State")
+            details = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
+            state = fields(details, "State")
             if not state.get("Running"):
                 what = "the engine has ended the container of the task's networks"
                 raise TemporaryFailure(what)
             if _runs_program(int(state.get("Pid") or 0), PROGRAM):
-                return found
+                return details
             if trio.current_time() > until:
                 raise TaskFailed(
                     f"the engine at {self._client.address} does not run on this host",
@@ -175,7 +175,7 @@ class TaskNamespaces:
             labels = {NODE_LABEL: task.node_id, **labels}
             await self._maker.create(task.id, labels, settings, endpoints)
             try:
-                found = await self._maker.start(holder)
+                details = await self._maker.start(holder)
             except EngineRefusal as refusal:
                 # When an engine is back, the holders of tasks that do not run yet are cleaned up.
                 if refusal.status not in (404, 409):
@@ -184,27 +184,27 @@ class TaskNamespaces:
                 raise TemporaryFailure(what) from refusal
         if self._client.is_podman:
             await create(f"container:{holder}")
-        return await self.complete(task, found, found)
+        return await self.complete(task, details, details)
 
     async def complete(
-        self, task: TaskContext, found: Mapping[str, Any], holder: Mapping[str, Any] | None = None
+        self, task: TaskContext, details: Mapping[str, Any], holder: Mapping[str, Any] | None = None
     ) -> str:
-        """Complete the namespace of the running container ``found``; return the task's address for
-        this host."""
+        """Complete the namespace of the running container ``details``; return the task's address
+        for this host."""
         assert task.attach is not None
         attach = task.attach
         if task.local_networks and task.id in self._holders:  # the engine's DNS server knows these
             path = f"/containers/{self._holders[task.id]}/json"
             holder = holder or fields(await self._client.ask("GET", path))
             attach = partial(attach, resolv_conf=read_network_file(holder, "ResolvConfPath"))
-        with network_namespace(found) as namespace:
+        with network_namespace(details) as namespace:
             attachment: Attachment = await attach(namespace)
         return attachment.address
 
-    def adopt(self, task_id: str, found: Mapping[str, Any]) -> bool:
+    def adopt(self, task_id: str, details: Mapping[str, Any]) -> bool:
         """Return whether a container, as the engine describes it, is in a namespace that a node
         made."""
-        mode = str(fields(found, "HostConfig").get("NetworkMode") or "")
+        mode = str(fields(details, "HostConfig").get("NetworkMode") or "")
         kind, _, place = mode.partition(":")
         if kind == "container":
             self._holders[task_id] = place
@@ -218,10 +218,10 @@ class TaskNamespaces:
 
 
 @contextmanager
-def network_namespace(found: Mapping[str, Any]) -> Iterator[int]:
-    """Open the network namespace of a container that the engine describes as ``found``."""
+def network_namespace(details: Mapping[str, Any]) -> Iterator[int]:
+    """Open the network namespace of a container that the engine describes as ``details``."""
     try:
-        path = f"/proc/{int(fields(found, 'State').get('Pid') or 0)}/ns/net"
+        path = f"/proc/{int(fields(details, 'State').get('Pid') or 0)}/ns/net"
         namespace = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:
         raise TemporaryFailure("the container has ended meanwhile") from error
@@ -231,10 +231,10 @@ def network_namespace(found: Mapping[str, Any]) -> Iterator[int]:
         os.close(namespace)
 
 
-def read_network_file(found: Mapping[str, Any], key: str) -> str:
+def read_network_file(details: Mapping[str, Any], key: str) -> str:
     """Read the file at a container's ``HostsPath`` or ``ResolvConfPath``; "" if that fails."""
     try:
-        path = Path(found.get(key) or "")
+        path = Path(details.get(key) or "")
         is_usable = path.is_file() and path.stat().st_size <= FILE_BYTES_MAX
         return path.read_text(errors="surrogateescape") if is_usable else ""
     except OSError:
@@ -250,7 +250,7 @@ def in_container(task: TaskContext) -> TaskContext:
         _etc_file("hosts", hosts_file(task)),
         _etc_file("resolv.conf", resolver_file(task.container, NAMESPACE_DNS_ADDRESS)),
     ]
-    return attrs.evolve(task, env=env, files={**{one.path: one for one in etc}, **task.files})
+    return attrs.evolve(task, env=env, files={**{file.path: file for file in etc}, **task.files})
 
 
 def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
@@ -266,7 +266,7 @@ def hostname_file(task: TaskContext, container_id: str = "") -> TaskFile | None:
     """Return an ``/etc/hostname`` to replace the one that Docker would mount from the holder; None
     if the service provides the file."""
     file = _etc_file("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
-    targets = (*task.files, *(one.target for one in task.container.mounts))
+    targets = (*task.files, *(mount.target for mount in task.container.mounts))
     return None if file.path in targets else file
 
 

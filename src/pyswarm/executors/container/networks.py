@@ -39,14 +39,14 @@ class LocalNetworks:
 
     async def ensure(self, task: TaskContext) -> Endpoints:
         """Create the task's node-local networks, and return its container's endpoints there."""
-        self._by_task[task.id] = [one.spec.name for one in task.local_networks]
-        aliases = {one.network_id: list(one.aliases) for one in task.task.networks}
+        self._by_task[task.id] = [network.spec.name for network in task.local_networks]
+        aliases = {network.network_id: list(network.aliases) for network in task.task.networks}
         for network in task.local_networks:
             async with self._lock:
                 await ensure_network(self._client, network)
         return {
-            one.spec.name: {} if _is_predefined(one) else {"Aliases": aliases[one.id]}
-            for one in task.local_networks
+            network.spec.name: {} if _is_predefined(network) else {"Aliases": aliases[network.id]}
+            for network in task.local_networks
         }
 
     async def release(self, task_id: str) -> None:
@@ -118,9 +118,9 @@ def _create_body(network: Network) -> dict[str, Any]:
     if spec.config_from:  # the engine refuses all other settings, even labels
         return {**body, "ConfigFrom": {"Network": spec.config_from}}
     configs = [
-        {"Subnet": one.subnet, "IPRange": one.range, "Gateway": one.gateway}
-        | {"AuxiliaryAddresses": dict(one.reserved)}
-        for one in spec.ipam.configs
+        {"Subnet": config.subnet, "IPRange": config.range, "Gateway": config.gateway}
+        | {"AuxiliaryAddresses": dict(config.reserved)}
+        for config in spec.ipam.configs
     ]
     return {
         **body,
@@ -128,6 +128,6 @@ def _create_body(network: Network) -> dict[str, Any]:
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "EnableIPv6": spec.ipv6,
-        "IPAM": {"Config": [{k: v for k, v in one.items() if v} for one in configs]},
+        "IPAM": {"Config": [{k: v for k, v in config.items() if v} for config in configs]},
         "Labels": {**spec.labels, NETWORK_LABEL: network.id},
     }

@@ -79,10 +79,10 @@ def abandoned_containers(
     """Yield the ids of the containers, as the engine lists them, that the node ``node_id`` has to
     remove. These include the holders of ``inherited`` tasks that do not run. The holder of any
     other task stays, because that task may be about to start."""
-    live = {fields(one, "Labels").get(TASK_LABEL) for one in found if one.get("State") in RUNNING}
-    for one in found:
-        labels = fields(one, "Labels")
+    live = {fields(row, "Labels").get(TASK_LABEL) for row in found if row.get("State") in RUNNING}
+    for container in found:
+        labels = fields(container, "Labels")
         holds = labels.get(HOLDER_LABEL)
         is_idle = holds in inherited and holds not in live
         if is_abandoned(labels, node_id, () if is_idle else tasks):
-            yield str(one["Id"])
+            yield str(container["Id"])

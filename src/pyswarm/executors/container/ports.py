@@ -29,12 +29,12 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     """Return the ports for the engine to publish: all of them if there is no mesh."""
     found: dict[str, list[dict[str, str]]] = {}
     has_mesh = bool(task.host_env)  # which says where a program of the host may listen
-    for one in task.task.endpoint.ports if task.task.endpoint else ():
-        if has_mesh and one.publish_mode is PublishMode.INGRESS:
+    for port in task.task.endpoint.ports if task.task.endpoint else ():
+        if has_mesh and port.publish_mode is PublishMode.INGRESS:
             place = {"HostIp": LOOPBACK, "HostPort": ""}
         else:
-            place = {"HostPort": str(one.published_port or "")}
-        found.setdefault(port_key(one), []).append(place)
+            place = {"HostPort": str(port.published_port or "")}
+        found.setdefault(port_key(port), []).append(place)
     return found
 
 
@@ -43,8 +43,10 @@ def host_ports(found: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     ports = []
     for name, places in fields(found, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
-        wide = [one for one in items(places) if one.get("HostIp") != LOOPBACK]
-        for port in sorted({int(one["HostPort"]) for one in wide if one.get("HostPort")}):
+        wide = [binding for binding in items(places) if binding.get("HostIp") != LOOPBACK]
+        for port in sorted(
+            {int(binding["HostPort"]) for binding in wide if binding.get("HostPort")}
+        ):
             kind = Protocol(protocol or "tcp")
             ports.append(PortConfig(int(target), port, kind, PublishMode.HOST))
     return tuple(ports)
@@ -61,7 +63,7 @@ def address_of_port(found: Mapping[str, Any], port: int, protocol: str) -> tuple
     published: Sequence[Any] = items(
         fields(found, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
     )
-    numbers = [int(one["HostPort"]) for one in published if one.get("HostPort")]
+    numbers = [int(binding["HostPort"]) for binding in published if binding.get("HostPort")]
     return (LOOPBACK, numbers[0]) if numbers else None
 
 

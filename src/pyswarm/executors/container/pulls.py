@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model.images import ImageReference
 
 PROGRESS_INTERVAL_S = 2.0
@@ -136,4 +136,4 @@ def _reporting(
             if last != (last := str(progress)):
                 report(last)
 
-    return beside(repeat)
+    return run_alongside(repeat)

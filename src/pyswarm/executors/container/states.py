@@ -27,22 +27,22 @@ def has_ended(state: Mapping[str, Any]) -> bool:
     return state.get("Status") in ("exited", "dead", "stopped", "removing", "created")
 
 
-def exit_status(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
+def exit_status(details: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
     """Return how a container has ended."""
-    state = fields(found, "State")
+    state = fields(details, "State")
     if state.get("Status") == "created":
         return Exited(KILLED, "the engine no longer knows its exit status")
     code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
-    may_be_untold = is_podman and code == KILLED and fields(found, "HostConfig").get("Memory")
-    if state.get("OOMKilled") or (may_be_untold and was_oom_killed(str(found["Id"]))):
+    may_be_untold = is_podman and code == KILLED and fields(details, "HostConfig").get("Memory")
+    if state.get("OOMKilled") or (may_be_untold and was_oom_killed(str(details["Id"]))):
         reason = OUT_OF_MEMORY
     return Exited(code, reason)
 
 
-def start_status(found: Mapping[str, Any]) -> Started:
+def start_status(details: Mapping[str, Any]) -> Started:
     """Return how a container has started."""
-    pid = int(fields(found, "State").get("Pid") or 0)
-    return Started(str(found["Id"]), pid, host_ports(found))
+    pid = int(fields(details, "State").get("Pid") or 0)
+    return Started(str(details["Id"]), pid, host_ports(details))
 
 
 def gone_error(task_id: str) -> TaskGone:

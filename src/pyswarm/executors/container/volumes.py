@@ -26,16 +26,16 @@ class EngineVolumes:
         response = await self._client.ask("GET", "/volumes")
         found = [
             Volume(
-                name=str(one["Name"]),
-                path=str(one.get("Mountpoint") or ""),
-                labels=dict(fields(one, "Labels")),
-                driver=str(one.get("Driver") or "local"),
-                created_at=seconds(str(one.get("CreatedAt") or "")),
-                options=dict(fields(one, "Options")),
+                name=str(volume["Name"]),
+                path=str(volume.get("Mountpoint") or ""),
+                labels=dict(fields(volume, "Labels")),
+                driver=str(volume.get("Driver") or "local"),
+                created_at=seconds(str(volume.get("CreatedAt") or "")),
+                options=dict(fields(volume, "Options")),
             )
-            for one in items(fields(response).get("Volumes"))
+            for volume in items(fields(response).get("Volumes"))
         ]
-        return sorted(found, key=lambda one: one.name)
+        return sorted(found, key=lambda volume: volume.name)
 
     async def create(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str]

@@ -17,7 +17,7 @@ from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -120,7 +120,7 @@ class EngineWatch:
         with scope:
             while True:
                 try:
-                    async with beside(self._ping_loop):
+                    async with run_alongside(self._ping_loop):
                         await self._listen()
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 except SwarmError as error:
@@ -166,8 +166,8 @@ class EngineWatch:
         query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
         async with (
             self._client.open("GET", "/events", query) as reply,
-            beside(self._notify_again),
-            beside(self._refresh_loop),
+            run_alongside(self._notify_again),
+            run_alongside(self._refresh_loop),
         ):
             if self.outage:
                 logger.warning("the engine at %s answers again", self._client.address)

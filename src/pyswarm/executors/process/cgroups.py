@@ -23,7 +23,7 @@ from pathlib import Path
 
 from pyswarm.agent.executor import TaskRejected
 from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.temporary import Lock
+from pyswarm.ioutil.temporary import FileLock
 from pyswarm.model.resources import NANO, ResourceRequirements
 
 ROOT = Path("/sys/fs/cgroup")
@@ -46,7 +46,7 @@ class Cgroups:
         self.version = version
         self._own = own or {}
         # the parent directories of the tasks' groups, by the node's own group
-        self._parents: dict[Path, tuple[Path, Lock]] = {}
+        self._parents: dict[Path, tuple[Path, FileLock]] = {}
 
     @classmethod
     def find(cls, root: Path = ROOT, membership: Path = MEMBERSHIP) -> Cgroups:
@@ -99,7 +99,7 @@ class Cgroups:
             parent = own / f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}"
             make_directory(parent, 0o755)
             with suppress(FileNotFoundError, BlockingIOError):  # another node is sweeping
-                self._parents[own] = parent, Lock(parent)
+                self._parents[own] = parent, FileLock(parent)
         raise OSError(f"another program keeps removing the groups in {own}")
 
     def _delegate(self, own: Path, parent: Path) -> None:
@@ -179,7 +179,7 @@ class Cgroups:
         for own in set(self._own.values()):
             for parent in own.glob(f"{PREFIX}*-*"):
                 with suppress(OSError):
-                    lock = Lock(parent)
+                    lock = FileLock(parent)
                     _remove_group(parent)
                     lock.close()
 

@@ -56,11 +56,9 @@ from pyswarm.executors.field_support import (
 from pyswarm.executors.images import HOST_IMAGES, NOT_A_CONTAINER, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import Execution
-from pyswarm.executors.process.import_path import with_import_path
 from pyswarm.executors.process.launcher import Launcher
-from pyswarm.executors.process.limits import host_resources
 from pyswarm.executors.process.logfiles import LogReader
-from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer
+from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer, with_import_path
 from pyswarm.executors.process.supervised import Launch, SupervisedTask, exhaustion_is_temporary
 from pyswarm.executors.process.survivors import RunningTask, find_survivors
 from pyswarm.executors.process.task import ProcessTask
@@ -70,14 +68,14 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.ioutil.paths import absolute_path, checked_path
-from pyswarm.ioutil.process_table import below, usage_below
+from pyswarm.ioutil.process_table import descendants, usage_below
 from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.ioutil.signals import stop_signal
-from pyswarm.ioutil.thread import OwnThread
+from pyswarm.ioutil.thread import DedicatedThread
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.functions import RUNNER
 from pyswarm.model.objects import NodeDescription, Plugin
-from pyswarm.model.resources import GenericResource, Platform
+from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 from pyswarm.model.specs import Healthcheck, VolumeOptions
 from pyswarm.version import version
 
@@ -156,8 +154,9 @@ class ProcessExecutor(Recreatable):
         self._unstarted: set[str] = set()  # prepared by an earlier node, which never started them
         self._has_searched = False
         self._launcher = Launcher(self._python)
-        self._files = OwnThread("pyswarm files")
-        self._removals = OwnThread("pyswarm removals")  # deleting waits for the disk; starts do not
+        self._files = DedicatedThread("pyswarm files")
+        # Deleting waits for the disk, and must not delay the start of other tasks.
+        self._removals = DedicatedThread("pyswarm removals")
         self._mounts = VolumeMounts()
         self._closed = False
         self._launching = 0
@@ -265,24 +264,28 @@ class ProcessExecutor(Recreatable):
 
     async def _resume(self, running: Sequence[RunningTask]) -> None:
         """Connect to tasks that still run. Without live restore, end them."""
-        for one in running:
-            one.task.process = SupervisedTask.adopt(
-                one.task.launch, self._launcher, one.supervisor_pid, one.pid, one.connection
+        for survivor in running:
+            survivor.task.process = SupervisedTask.adopt(
+                survivor.task.launch,
+                self._launcher,
+                survivor.supervisor_pid,
+                survivor.pid,
+                survivor.connection,
             )
         if running and not self._live_restore:
             logger.warning("live restore is off, so %d surviving tasks are killed", len(running))
             async with trio.open_nursery() as nursery:
-                for one in running:
-                    nursery.start_soon(self._kill_task, one.task)
-            for one in running:
-                await self._files.run(self._directories.forget_live, one.task.context.id)
+                for survivor in running:
+                    nursery.start_soon(self._kill_task, survivor.task)
+            for survivor in running:
+                await self._files.run(self._directories.forget_live, survivor.task.context.id)
         elif running:
-            for one in running:
-                self._register_adopted(one.task, one.adopted)
+            for survivor in running:
+                self._register_adopted(survivor.task, survivor.adopted)
             secrets = Path(running[0].task.launch.kept[0])
             await self._files.run(self._directories.resume_secrets, secrets, self._adopted)
             trio.lowlevel.spawn_system_task(_hide_sockets, running)
-            for name in sorted({name for one in running for name in one.private_volumes}):
+            for name in sorted({name for other in running for name in other.private_volumes}):
                 logger.warning(
                     "the tmpfs volume %s cannot be restored: surviving tasks keep its contents, "
                     "but new tasks get an empty one",
@@ -424,7 +427,7 @@ class ProcessExecutor(Recreatable):
     async def processes(self, task_id: str, /) -> list[int]:
         """Return the process ids of a task, as this host sees them."""
         process = self._process(task_id)
-        return await self._files.run(below, process.supervisor_pid)
+        return await self._files.run(descendants, process.supervisor_pid)
 
     # -- volumes
 
@@ -506,7 +509,7 @@ class ProcessExecutor(Recreatable):
     def _reach(
         self, task: ProcessTask, process: SupervisedTask, wanted: tuple[int, str]
     ) -> tuple[str, int] | None:
-        pids = below(process.supervisor_pid)
+        pids = descendants(process.supervisor_pid)
         if task.address:
             return find_address_in_namespace(pids, task.context, wanted, task.address)
         return find_address(pids, task.context, wanted)
@@ -584,9 +587,9 @@ class ProcessExecutor(Recreatable):
 async def _hide_sockets(running: Sequence[RunningTask]) -> None:
     """Hide this node's sockets from adopted tasks, as soon as all of them are open."""
     await private_paths.wait_complete()
-    for one in running:
-        if one.task.process is not None:
-            one.task.process.hide_sockets()
+    for survivor in running:
+        if survivor.task.process is not None:
+            survivor.task.process.hide_sockets()
 
 
 def check_directory(path: str) -> None:
@@ -595,3 +598,15 @@ def check_directory(path: str) -> None:
         raise TaskRejected(
             f"the working directory '{path}' is invalid, it needs to be an absolute path"
         )
+
+
+def host_resources(
+    cpus: float | None, memory_bytes: int | None, generic: Sequence[GenericResource]
+) -> Resources:
+    """Return the resources for the scheduler: the given ones, or the host's."""
+    if cpus is None:
+        affinity = getattr(os, "sched_getaffinity", None)
+        cpus = float(len(affinity(0)) if affinity else os.cpu_count() or 1)
+    if memory_bytes is None:
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return Resources(round(cpus * NANO), memory_bytes, tuple(generic))

@@ -67,12 +67,12 @@ def find_method(python: str, uid: int, is_privileged: bool) -> Method:
     """
     method = Method.MOUNTS if is_privileged else Method.USER_NAMESPACE
     # In a user namespace, tasks would lose the node's capabilities and could not change users.
-    suits = is_privileged or (uid != 0 and not effective())
+    allows_namespaces = is_privileged or (uid != 0 and not effective())
     version = 0
     if sys.platform == "linux":
         from pyswarm.executors.process import landlock
 
-        if suits and _is_usable(python, method):
+        if allows_namespaces and _is_usable(python, method):
             return method
         if (version := landlock.abi()) >= landlock.ABI_RESOLVE_UNIX:
             return Method.LANDLOCK
@@ -119,7 +119,9 @@ def with_isolation(
     hide = {path for path in hide if not any(_is_inside(path, top) for top in mounted)}
     kept = [path for path in kept if path not in hide and any(_is_inside(path, x) for x in hide)]
     if method is Method.LANDLOCK:  # its rules cannot deny anything below an allowed directory
-        kept = [path for path in kept if not any(_is_inside(one, path) for one in hide)]
+        kept = [
+            path for path in kept if not any(_is_inside(hidden_path, path) for hidden_path in hide)
+        ]
     more = {"isolation": method, "hide": sorted(hide), "keep": kept, "may_trace": may_trace}
     return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **more})
 
@@ -132,7 +134,7 @@ def is_above_private_path(directory: str) -> bool:
 
 def _user_files(state_dir: str) -> list[str]:
     with suppress(OSError), os.scandir(state_dir) as entries:
-        found = [one.path for one in entries if one.name.partition(".")[0] not in NODE_FILES]
+        found = [entry.path for entry in entries if entry.name.partition(".")[0] not in NODE_FILES]
         return sorted(found)[:USER_FILES_MAX]
     return []
 

@@ -22,7 +22,7 @@ from pyswarm.ioutil import fork
 from pyswarm.ioutil.fork import no_fork
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.programs import source
-from pyswarm.ioutil.thread import OwnThread
+from pyswarm.ioutil.thread import DedicatedThread
 
 ZYGOTE = "pyswarm.executors.process.zygote"
 PROGRAMS = (
@@ -131,7 +131,7 @@ class Launcher:
         self._python = python
         self._zygote: ZygoteClient | None = None
         self._idle: list[tuple[ZygoteClient, int, socket.socket]] = []
-        self.thread: OwnThread = OwnThread("pyswarm launcher")
+        self.thread: DedicatedThread = DedicatedThread("pyswarm launcher")
 
     async def start(
         self, frame: bytes, given: Sequence[int] = ()

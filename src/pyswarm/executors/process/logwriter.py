@@ -90,7 +90,11 @@ class Log:
         """Remove a stream from each file that is followed by enough of that stream."""
         later = {1: 0, 2: 0}
         for generation, output in reversed(list(self._output.items())):
-            needed = {one: size for one, size in output.items() if later[one] <= self.stream_bytes}
+            needed = {
+                other_stream: size
+                for other_stream, size in output.items()
+                if later[other_stream] <= self.stream_bytes
+            }
             for stream, size in output.items():
                 later[stream] += size
             if not needed:

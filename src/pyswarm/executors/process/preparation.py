@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import os
+import resource
+import site
+import sys
+import sysconfig
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -23,17 +27,17 @@ from pyswarm.executors.process.isolation import (
     is_above_private_path,
     with_isolation,
 )
-from pyswarm.executors.process.limits import address_limits, limits_of
 from pyswarm.executors.process.logfiles import log_limits
 from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, plan_sandbox
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.survivors import make_survivable
 from pyswarm.executors.process.task import ProcessTask
-from pyswarm.ioutil.capabilities import numbers
+from pyswarm.ioutil.capabilities import capability_numbers
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.temporary import PREFIX
 from pyswarm.model.engine import Command, Image
 from pyswarm.model.limits import KEEP_OUTPUT, kept_output_bytes
+from pyswarm.model.resources import ResourceRequirements
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 """The variables that a task inherits from the host's environment. Others may hold secrets."""
@@ -74,7 +78,7 @@ class Preparer:
             if self.limits.version:
                 cgroups = self.limits.make(task.id, limits_of(task))
             else:
-                limits += address_limits(limits_of(task))
+                limits += fallback_rlimits(limits_of(task))
         except BaseException:
             self.remove(task.id, cgroups)
             raise
@@ -148,7 +152,9 @@ class Preparer:
         if method is not Method.LANDLOCK:
             hidden += self._directories.data_roots()
         own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
-        may_trace = numbers(["SYS_PTRACE"]) <= numbers(context.container.capability_add, "CapAdd")
+        may_trace = capability_numbers(["SYS_PTRACE"]) <= capability_numbers(
+            context.container.capability_add, "CapAdd"
+        )
         plan = with_isolation(task.launch.plan, method, hidden, own, may_trace=may_trace)
         return attrs.evolve(task.launch, plan=plan)
 
@@ -171,8 +177,8 @@ class Preparer:
                 env["HOME"] = user.home
         if command.tty:
             env["TERM"] = "xterm"
-        for one in command.env:
-            name, is_value, value = one.partition("=")
+        for variable in command.env:
+            name, is_value, value = variable.partition("=")
             env.pop(name, None)
             if is_value:
                 env[name] = value
@@ -214,3 +220,30 @@ class Preparer:
             | dict(task.env)
             | {TASK_TOKEN_VARIABLE: os.urandom(8).hex()}
         )
+
+
+def with_import_path(task: TaskContext) -> TaskContext:
+    """Return the task with this process's ``sys.path`` at the end of its ``PYTHONPATH``.
+
+    The interpreter's own directories are left out. It finds them anyway, and they would break
+    another Python version that the task starts.
+    """
+    own = (sysconfig.get_path("stdlib"), *site.getsitepackages())
+    paths = [os.path.abspath(path) for path in sys.path if not str(path).startswith(own)]
+    joined = os.pathsep.join(filter(None, (task.env.get("PYTHONPATH"), *paths)))
+    return attrs.evolve(task, env={**task.env, "PYTHONPATH": joined})
+
+
+def limits_of(task: TaskContext) -> ResourceRequirements:
+    """Return the task's limits; the older of the two fields for processes counts too."""
+    wanted = task.task.spec.resources
+    pids = wanted.limits.pids or task.container.pids_limit
+    return attrs.evolve(wanted, limits=attrs.evolve(wanted.limits, pids=max(pids, 0)))
+
+
+def fallback_rlimits(wanted: ResourceRequirements) -> tuple[tuple[int, int, int], ...]:
+    """Return limits without control groups: memory per process, processes per user."""
+    pids = wanted.limits.pids
+    memory = wanted.limits.memory_bytes if sys.platform == "linux" else 0
+    found = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))
+    return tuple(limit for limit in found if limit[1])

@@ -248,8 +248,8 @@ def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
         tree.own += plan["writable"]
     covers = hide(plan) if plan.get("isolation") in ("mounts", "userns") else {}
     tree.own += covers
-    for one, source in zip(plan["mounts"], sources, strict=True):
-        apply_mount(tree, one, source)
+    for planned, source in zip(plan["mounts"], sources, strict=True):
+        apply_mount(tree, planned, source)
     for path, device in covers.items():
         if os.path.isdir(path) and os.stat(path).st_dev == device:  # no other mount is on top
             mount("", path, "", MS_REMOUNT | MS_RDONLY | MS_NOSUID | MS_NODEV)
@@ -346,14 +346,14 @@ def set_sysctl(path: str, value: str) -> None:
         raise OSError(error.errno, f"write {path}: {why}") from None
 
 
-def open_source(one: "dict[str, object]", given: "list[int]") -> int:
+def open_source(planned: "dict[str, object]", given: "list[int]") -> int:
     """Open the sources of all mounts before any of them is covered or made read-only."""
-    if one["kind"] == "tmpfs":
+    if planned["kind"] == "tmpfs":
         return -1
-    number = one["given"]
+    number = planned["given"]
     if isinstance(number, int) and number >= 0:
         return given[number]
-    return clone(str(one["source"]), str(one["subpath"]), flat=bool(one["flat"]))
+    return clone(str(planned["source"]), str(planned["subpath"]), flat=bool(planned["flat"]))
 
 
 def clone_following_mounts(
@@ -362,10 +362,10 @@ def clone_following_mounts(
     """Return the mounts that paths belong to, by their numbers."""
     return {
         number: clone_following(
-            str(one["source"]), flat=one["flat"], is_shared="shared" in propagations
+            str(planned["source"]), flat=planned["flat"], is_shared="shared" in propagations
         )
-        for number, one in enumerate(mounts)
-        if one["follows"] in propagations
+        for number, planned in enumerate(mounts)
+        if planned["follows"] in propagations
     }
 
 
@@ -374,12 +374,12 @@ def clone_following(source: str, *, flat: bool, is_shared: bool) -> int:
 
     If it is shared, mounts in the copy appear at the path too.
     """
-    path, point, hears = os.path.realpath(source), "", False
-    for place, tags in mount_points():
-        if is_inside(path, place) and len(place) >= len(point):
+    path, point, propagates = os.path.realpath(source), "", False
+    for mount_point, tags in mount_points():
+        if is_inside(path, mount_point) and len(mount_point) >= len(point):
             tag = "shared:" if is_shared else "master:"
-            point, hears = place, any(one.startswith(tag) for one in tags)
-    if not hears:
+            point, propagates = mount_point, any(flag.startswith(tag) for flag in tags)
+    if not propagates:
         what = "it is not a shared mount" if is_shared else "it is not a shared or slave mount"
         raise SandboxError(f"path {source} is mounted on {point} but {what}")
     return clone(source, flat=flat)
@@ -416,8 +416,8 @@ def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
         flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | os.O_CLOEXEC | (0 if flat else AT_RECURSIVE)
         found: int = libc.syscall(SYS_OPEN_TREE, places[-1], b"", flags)
     finally:
-        for place in places:
-            os.close(place)
+        for mount_point in places:
+            os.close(mount_point)
     check_call(f"mount {source}", min(found, 0))
     return found
 
@@ -432,12 +432,12 @@ def open_beneath(top: int, path: str) -> int:
     return found
 
 
-def apply_mount(tree: _Tree, one: "dict[str, object]", source: int) -> None:
+def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
     """Create one mount of the plan."""
-    target = str(one["target"])
-    if one["kind"] == "tmpfs":
+    target = str(planned["target"])
+    if planned["kind"] == "tmpfs":
         path = tree.place(target, True)
-        options = str(one["options"]).split(",")
+        options = str(planned["options"]).split(",")
         flags = MS_NOSUID | MS_NODEV | (MS_NOEXEC if "noexec" in options else 0)
         plain = [part for part in options if part not in ("exec", "noexec")]
         mount("tmpfs", path, "tmpfs", flags, ",".join(plain))
@@ -446,16 +446,18 @@ def apply_mount(tree: _Tree, one: "dict[str, object]", source: int) -> None:
         is_directory = stat.S_ISDIR(os.fstat(source).st_mode)
         path = tree.place(target, is_directory)
         attach(source, path)
-        if one["follows"] in ("slave", "shared"):
-            for point in {place for place, _ in mount_points() if is_inside(place, path)} - {path}:
+        if planned["follows"] in ("slave", "shared"):
+            for point in {
+                mount_point for mount_point, _ in mount_points() if is_inside(mount_point, path)
+            } - {path}:
                 mount("", point, "", MS_PRIVATE)
-        if is_directory and not one["read_only"]:
+        if is_directory and not planned["read_only"]:
             tree.own.append(path)
-    if one["read_only"]:
+    if planned["read_only"]:
         try:
-            set_read_only(path, recursive=bool(one["recursive"]))
+            set_read_only(path, recursive=bool(planned["recursive"]))
         except OSError:
-            if one["recursive"] == "must":
+            if planned["recursive"] == "must":
                 raise
             set_read_only(path, recursive=False)
 

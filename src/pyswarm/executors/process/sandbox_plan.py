@@ -23,7 +23,7 @@ from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
-from pyswarm.ioutil.capabilities import capabilities_to_drop, numbers
+from pyswarm.ioutil.capabilities import capabilities_to_drop, capability_numbers
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount
@@ -83,13 +83,16 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     Raises :class:`TaskRejected`, naming the field, for what this node cannot provide.
     """
     container = task.container
-    mounts = [_mount(task, directories, number, one) for number, one in enumerate(container.mounts)]
-    names = tuple(str(one["volume"]) for one in mounts if one["volume"])
+    mounts = [
+        _mount(task, directories, number, mount) for number, mount in enumerate(container.mounts)
+    ]
+    names = tuple(str(mount["volume"]) for mount in mounts if mount["volume"])
     uses = _volume_mounts(mounts, directories.volumes)
     if uses and not confined:
         raise TaskRejected(f"volume {uses[0].name} is to be mounted by its driver: {NEEDS_ROOT}")
     if not confined:
-        numbers(container.capability_drop)  # checks the names: an ordinary user has none to drop
+        # An ordinary user has no capabilities to drop, so only their names are checked.
+        capability_numbers(container.capability_drop)
         joined = (
             _plan_unprivileged(_plan_etc_files(task, directories), directories)
             if task.attach is not None
@@ -107,7 +110,9 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     mounts += [_bind(source, target, read_only=True) for target, source in files]
     mounts += _remount_work(mounts, directories.work)
     mounts += [_bind(str(directories.work), WORK)] if directories.is_closed else []
-    env = {f"PYSWARM_MOUNT_{number}": one.target for number, one in enumerate(container.mounts, 1)}
+    env = {
+        f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
+    }
     asked: tuple[object, ...] = (
         *(mounts, container.hostname, container.read_only, sysctls, drop, has_network),
     )
@@ -123,7 +128,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
         "read_only": container.read_only,
         "writable": [str(directories.work)] if container.read_only else [],
         "staging": str(staging),
-        "mounts": sorted(mounts, key=lambda one: str(one["target"]).rstrip("/").count("/")),
+        "mounts": sorted(mounts, key=lambda mount: str(mount["target"]).rstrip("/").count("/")),
         "drop": drop,
     }
     return SandboxPlan(json.dumps(plan), env, names, uses)
@@ -142,7 +147,7 @@ def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) 
         "read_only": False,
         "writable": (),
         "staging": str(directories.directory),
-        "mounts": [one for one in files if os.path.exists(str(one["target"]))],
+        "mounts": [file for file in files if os.path.exists(str(file["target"]))],
     }
     return json.dumps(plan)
 
@@ -150,12 +155,12 @@ def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) 
 def _volume_mounts(mounts: list[PlannedMount], volumes: Volumes) -> tuple[VolumeMount, ...]:
     """Return the volumes that need a mounted file system. Others are checked now."""
     uses: list[VolumeMount] = []
-    for one in mounts:
-        if not one["volume"]:
+    for mount in mounts:
+        if not mount["volume"]:
             continue
-        volume, subpath = volumes.get(str(one["volume"])), str(one["subpath"])
+        volume, subpath = volumes.get(str(mount["volume"])), str(mount["subpath"])
         if needs_mount(volume.options):
-            one["given"] = len(uses)
+            mount["given"] = len(uses)
             uses.append(VolumeMount(volume.name, volume.path, volume.options, subpath))
         else:
             volumes.below(volume, subpath)
@@ -182,7 +187,7 @@ def _bind(source: str, target: str, *, read_only: bool = False) -> PlannedMount:
 
 def _remount_work(mounts: list[PlannedMount], work: Path) -> list[PlannedMount]:
     """Mount the task's own directory again if another mount covers it."""
-    targets = (Path(os.path.realpath(native_path(str(one["target"])))) for one in mounts)
+    targets = (Path(os.path.realpath(native_path(str(mount["target"])))) for mount in mounts)
     return [_bind(str(work), str(work))] if any(map(work.is_relative_to, targets)) else []
 
 
@@ -327,9 +332,9 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
         for word in words:
             if not word or any(character.isspace() for character in word):
                 raise TaskRejected(f"invalid DNS option: {word!r}")
-    servers = [server] if server else dns.nameservers or [one for one, _ in host.servers]
-    lines = [f"nameserver {one}" for one in servers]
-    first = ("ndots:0",) if server and not any("ndots:" in one for one in dns.options) else ()
+    servers = [server] if server else dns.nameservers or [address for address, _ in host.servers]
+    lines = [f"nameserver {server}" for server in servers]
+    first = ("ndots:0",) if server and not any("ndots:" in option for option in dns.options) else ()
     search, options = dns.search or host.search, (*(dns.options or host.options), *first)
     for key, words in (("search", search), ("options", options)):
         if words:
@@ -343,9 +348,9 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
 def _host_paths(mounts: list[PlannedMount], directories: TaskDirectories) -> dict[str, str]:
     """Return the paths of the mounts on the host; a tmpfs is a directory in memory."""
     env: dict[str, str] = {}
-    for number, one in enumerate(mounts, 1):
-        path = Path(str(one["source"])) / str(one["subpath"]).lstrip("/")
-        if one["kind"] == "tmpfs":
+    for number, mount in enumerate(mounts, 1):
+        path = Path(str(mount["source"])) / str(mount["subpath"]).lstrip("/")
+        if mount["kind"] == "tmpfs":
             path = directories.memory() / f"tmpfs-{number}"
             make_directory(path)
         env[f"PYSWARM_MOUNT_{number}"] = str(path)

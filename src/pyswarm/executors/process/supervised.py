@@ -199,9 +199,9 @@ class SupervisedTask:
         cls, launch: Launch, launcher: Launcher, supervisor_pid: int, pid: int, line: socket.socket
     ) -> SupervisedTask:
         """Continue with the supervisor of a task that an earlier node started."""
-        one = cls(launch, launcher, None, supervisor_pid, line)
-        one._on_message(["pid", str(pid)], launch.directory)
-        return one
+        supervised = cls(launch, launcher, None, supervisor_pid, line)
+        supervised._on_message(["pid", str(pid)], launch.directory)
+        return supervised
 
     @classmethod
     async def replay(cls, launch: Launch, launcher: Launcher, messages: bytes) -> SupervisedTask:
@@ -209,9 +209,9 @@ class SupervisedTask:
         ours, theirs = fork.socket_pair()
         with theirs:
             theirs.sendall(messages)
-        one = cls(launch, launcher, None, NO_PROCESS, ours)
-        await one.wait()
-        return one
+        supervised = cls(launch, launcher, None, NO_PROCESS, ours)
+        await supervised.wait()
+        return supervised
 
     @property
     def is_live(self) -> bool:

@@ -64,7 +64,9 @@ CANNOT_RUN = 126  # the code of shells and Docker for a program that cannot run
 
 # The zygote computes these once. After a fork, every object that is touched costs a copied page.
 _PRCTL = ctypes.CDLL(None).prctl if IS_LINUX else None
-_IGNORED = [one for one in signal.valid_signals() if signal.getsignal(one) == signal.SIG_IGN]
+_IGNORED = [
+    number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN
+]
 
 
 def prctl(option: int, value: int) -> None:
@@ -370,12 +372,12 @@ class Supervisor:
 
     def listen(self) -> None:
         try:
-            data, came, _, _ = socket.recv_fds(self.socket, 4096, DESCRIPTORS_MAX)
+            data, descriptors, _, _ = socket.recv_fds(self.socket, 4096, DESCRIPTORS_MAX)
         except OSError:
-            data, came = b"", []
-        for fd in came:
+            data, descriptors = b"", []
+        for fd in descriptors:
             os.set_inheritable(fd, False)  # Python 3.11 forgets the flag that would do so
-        self.received += came
+        self.received += descriptors
         if not data:
             self.disconnect()
             return
@@ -559,7 +561,7 @@ def exit_code(status: int) -> int:
 
 
 def parse_numbers(text: str) -> "list[int]":
-    return [int(one) for one in text.split(",") if one]
+    return [int(part) for part in text.split(",") if part]
 
 
 def reset_signals() -> None:
@@ -572,8 +574,8 @@ def reset_signals() -> None:
 def find_program(name: str, path: str) -> str:
     """Return the program's file in ``path``, or its name. This is faster than ``execvpe``'s own
     search, which raises an exception for each directory."""
-    files = () if "/" in name else (f"{one or '.'}/{name}" for one in path.split(":"))
-    return next((one for one in files if os.access(one, os.X_OK) and os.path.isfile(one)), name)
+    files = () if "/" in name else (f"{part or '.'}/{name}" for part in path.split(":"))
+    return next((file for file in files if os.access(file, os.X_OK) and os.path.isfile(file)), name)
 
 
 def children() -> "list[int]":

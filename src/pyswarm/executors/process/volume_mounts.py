@@ -29,7 +29,7 @@ from pyswarm.executors.volume_options import (
     parse_options,
     value_of,
 )
-from pyswarm.ioutil.thread import OwnThread
+from pyswarm.ioutil.thread import DedicatedThread
 
 NETWORK_FILE_SYSTEMS = ("nfs", "cifs")
 """Kinds of file systems whose server may be given by name; the kernel wants an address."""
@@ -51,13 +51,13 @@ class _SharedMount:
     """One mount and the thread that it lives in."""
 
     def __init__(self) -> None:
-        self.thread = OwnThread("pyswarm volume")
+        self.thread = DedicatedThread("pyswarm volume")
         self.users = 0
         self._is_made = False
 
     async def copy(self, use: VolumeMount) -> int:
         """Return a descriptor of the mount. A file server may be slow, so this can be cancelled."""
-        await self.thread.run_or_leave(self._make, use)
+        await self.thread.run_abandonable(self._make, use)
         return await self.thread.run(_clone_mount, use)
 
     def _make(self, use: VolumeMount) -> None:
@@ -72,7 +72,7 @@ class _SharedMount:
         if self.thread.is_idle:
             self.thread.stop()
         else:
-            self.thread.leave()
+            self.thread.stop_nowait()
 
 
 def _clone_mount(use: VolumeMount) -> int:
@@ -93,10 +93,10 @@ class MountLease:
         self.descriptors: list[int] = []
 
     async def add(self, use: VolumeMount) -> None:
-        one = self._live.setdefault(use.name, _SharedMount())
-        one.users += 1
-        self._held.append((use.name, one))
-        self.descriptors.append(await one.copy(use))
+        shared = self._live.setdefault(use.name, _SharedMount())
+        shared.users += 1
+        self._held.append((use.name, shared))
+        self.descriptors.append(await shared.copy(use))
 
     def close(self) -> None:
         """Close the descriptors after the supervisor received them."""
@@ -106,11 +106,11 @@ class MountLease:
     def release(self) -> None:
         """Release the mounts: the task has ended."""
         while self._held:
-            name, one = self._held.pop()
-            one.users -= 1
-            if not one.users:
+            name, shared = self._held.pop()
+            shared.users -= 1
+            if not shared.users:
                 del self._live[name]
-                one.end()
+                shared.end()
 
 
 class VolumeMounts:
@@ -158,12 +158,12 @@ def _mount_calls(device: str, path: str, kind: str, flags: int, data: str) -> No
 
 
 def _mount_call(
-    device: str, path: str, kind: str, flags: int, data: str, verb: str = "mount"
+    device: str, path: str, kind: str, flags: int, data: str, action: str = "mount"
 ) -> None:
     try:
         sandbox.mount(device, path, kind, flags, data)
     except OSError as error:
-        text = f"{verb} {device}:{path}" if device else f"{verb} {path}"
+        text = f"{action} {device}:{path}" if device else f"{action} {path}"
         text += f", flags: {flags:#x}" if flags else ""
         text += f", data: {data}" if data else ""
         raise TaskFailed(f"failed to mount local volume: {text}: {_reason(error)}") from None
@@ -175,7 +175,9 @@ def resolve_server(kind: str, device: str, words: str) -> tuple[str, str]:
         return device, words
     if name := value_of(words, "addr"):
         address = address_of(name)
-        resolved = [f"addr={address}" if one == f"addr={name}" else one for one in words.split(",")]
+        resolved = [
+            f"addr={address}" if part == f"addr={name}" else part for part in words.split(",")
+        ]
         return device, ",".join(resolved)
     host, slash, share = device.removeprefix("//").partition("/")
     if kind == "cifs" and device.startswith("//") and host:
@@ -194,7 +196,7 @@ def address_of(name: str) -> str:
     except (OSError, UnicodeError):
         what = f"lookup {name}: no such host"
         raise TaskFailed(f"error resolving passed in network volume address: {what}") from None
-    found.sort(key=lambda one: one[0] != socket.AF_INET)
+    found.sort(key=lambda info: info[0] != socket.AF_INET)
     return str(found[0][4][0])
 
 

@@ -25,10 +25,10 @@ from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.shared_secret import (
     KEY_BYTES,
     NONCE_BYTES,
-    blind_context,
     channel_binding,
     prove,
     proven_key,
+    unverified_context,
 )
 from pyswarm.node.formation import NoAnswer, PeerState
 from pyswarm.runtime.tls.connection import Connection, Refused
@@ -68,7 +68,7 @@ async def ask_peer(
     body = json.dumps(question).encode()
     try:
         with plain_errors():
-            async with connect_to_manager(addr, blind_context()) as peer:
+            async with connect_to_manager(addr, unverified_context()) as peer:
                 certificate = peer.connection.channel.peer_certificate
                 challenge = await peer.ask(FormOpen(nonce), FormChallenge)
                 if not challenge.nonce:

@@ -22,7 +22,7 @@ from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
-from pyswarm.ioutil.shared_secret import blind_context
+from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
@@ -125,7 +125,7 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
     Managers of older versions do not answer a request ``with_time``. Raises
     ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
     """
-    async with connect_to_manager(remote, blind_context()) as manager:
+    async with connect_to_manager(remote, unverified_context()) as manager:
         response = await manager.ask(RootRequest(with_time), RootResponse)
         token.check_root(response.root)
         leaf = manager.connection.channel.peer_certificate

@@ -67,7 +67,7 @@ class TlsNetwork:
         return "<TlsNetwork>"
 
 
-def open_listener(address: addresses.Address) -> socket.socket:
+def open_listener(address: addresses.HostPort) -> socket.socket:
     """Return a socket that listens at the address."""
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     listener = fork.close_on_fork(socket.socket(family, socket.SOCK_STREAM))
@@ -93,8 +93,8 @@ class NodeNetwork:
     def __init__(
         self,
         listener: socket.socket,
-        listen: addresses.Address,
-        advertised: addresses.Address,
+        listen: addresses.HostPort,
+        advertised: addresses.HostPort,
         external_ca: SigningFunction | None = None,
     ) -> None:
         self.external_ca = external_ca

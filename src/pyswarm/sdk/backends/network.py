@@ -9,7 +9,7 @@ from typing import Any, ClassVar, cast
 
 from pyswarm.control.client import Connection
 from pyswarm.control.failover import Failover
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.protocols import Operation, Target, require
 from pyswarm.sdk.backends.remote import RemoteBackend
@@ -42,6 +42,6 @@ async def open_connection(
     """
     failover = Failover(url, secret)
     with closing(Connection(repeats_calls=True, lost=LOST)) as connection:
-        async with beside(partial(failover.run, connection)):
+        async with run_alongside(partial(failover.run, connection)):
             await connection.established.wait()
             yield NetworkBackend(connection, write=write)

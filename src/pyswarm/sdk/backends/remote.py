@@ -18,7 +18,7 @@ from pyswarm.control.client import Connection, socket_path
 from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
 from pyswarm.errors import PermissionDenied, SwarmError, Unavailable
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.model import Node
 from pyswarm.sdk.backends.protocols import ForwardingBackend, Operation, Target
@@ -114,7 +114,7 @@ class RemoteBackend(ForwardingBackend):
         if state is not None:
             _refresh(target, wire.decode(state))
         found = wire.decode(value)
-        is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
+        is_list = isinstance(found, list) and all(isinstance(obj, Handle) for obj in found)
         return Handles(found) if is_list else found
 
     def open(
@@ -148,7 +148,7 @@ async def open_connection(
     """
     connection = Connection()
     with closing(connection):
-        async with beside(functools.partial(connection.run_on_demand, socket_path(url))):
+        async with run_alongside(functools.partial(connection.run_on_demand, socket_path(url))):
             await connection.established.wait()
             yield RemoteBackend(connection, write=write)
 

@@ -59,7 +59,7 @@ def settled_members(hosts: Sequence[RaftHost]) -> list[RaftHost] | None:
     replicas = [host.replica for host in hosts if host.replica is not None]
     if not replicas:
         return None
-    configuration = max(replicas, key=lambda one: one.commit_index).committed_configuration
+    configuration = max(replicas, key=lambda replica: replica.commit_index).committed_configuration
     members = [host for host in hosts if host.id in configuration]
     agreed = all(
         host.replica is not None
@@ -73,6 +73,6 @@ def knows_start(members: Iterable[RaftHost], host: RaftHost) -> bool:
     """Return whether all others have the last start of ``host`` on disk."""
     start = (host.id, host.disk.hard_state.starts.own)
     return all(
-        other is host or start in [one[:2] for one in other.disk.hard_state.starts.known]
+        other is host or start in [start[:2] for start in other.disk.hard_state.starts.known]
         for other in members
     )

@@ -158,7 +158,7 @@ class Script:
         if strange or not command.least <= len(words.plain) <= command.most:
             raise ScriptError(f"usage: {name} {command.text}".rstrip())
         try:
-            command.do(self, words)
+            command.handler(self, words)
         except SwarmError as error:
             self.out.append(f"{error.code}: {error}")
         self.note_roles()
@@ -365,57 +365,57 @@ def raft_log(script: Script, words: CommandArguments) -> None:
 
 
 @attrs.frozen
-class Command:
+class ScriptCommand:
     """A handler and its syntax: ``least`` to ``most`` plain words, and the named ``options`` (None:
     the handler checks them)."""
 
-    do: Handler
+    handler: Handler
     text: str = ""
     least: int = 0
     most: int = 0
     options: tuple[str, ...] | None = ()
 
 
-def _single_id_command(do: Handler) -> Command:
-    return Command(do, "ID", 1, 1)
+def _single_id_command(handler: Handler) -> ScriptCommand:
+    return ScriptCommand(handler, "ID", 1, 1)
 
 
-def _multi_id_command(do: Handler) -> Command:
-    return Command(do, "ID ...", 1, MEMBERS_MAX)
+def _multi_id_command(handler: Handler) -> ScriptCommand:
+    return ScriptCommand(handler, "ID ...", 1, MEMBERS_MAX)
 
 
-def _filter_command(do: Handler) -> Command:
-    return Command(do, "[ID ...] [type=T] [from=N]", 0, MEMBERS_MAX, ("type", "from"))
+def _filter_command(handler: Handler) -> ScriptCommand:
+    return ScriptCommand(handler, "[ID ...] [type=T] [from=N]", 0, MEMBERS_MAX, ("type", "from"))
 
 
-COMMANDS: dict[str, Command] = {
-    "add-nodes": Command(add_nodes, "N [learners=M] [setting=V ...]", 1, 1, None),
+COMMANDS: dict[str, ScriptCommand] = {
+    "add-nodes": ScriptCommand(add_nodes, "N [learners=M] [setting=V ...]", 1, 1, None),
     "add-node": _single_id_command(add_node),
     "campaign": _single_id_command(campaign),
-    "propose": Command(propose, "ID DATA ...", 2, NUMBER_MAX),
-    "propose-conf-change": Command(
+    "propose": ScriptCommand(propose, "ID DATA ...", 2, NUMBER_MAX),
+    "propose-conf-change": ScriptCommand(
         propose_conf_change, "ID add [voter] | promote N | demote N | remove N [force]", 2, 4
     ),
-    "transfer-leadership": Command(transfer_leadership, "ID [N]", 1, 2),
-    "read": Command(read, "ID NAME", 2, 2),
-    "tick": Command(tick, "ID COUNT", 2, 2),
+    "transfer-leadership": ScriptCommand(transfer_leadership, "ID [N]", 1, 2),
+    "read": ScriptCommand(read, "ID NAME", 2, 2),
+    "tick": ScriptCommand(tick, "ID COUNT", 2, 2),
     "tick-heartbeat": _multi_id_command(tick_heartbeat),
     "tick-election": _multi_id_command(tick_election),
-    "process-ready": Command(process_ready, "ID ... [sync=no]", 1, MEMBERS_MAX, ("sync",)),
+    "process-ready": ScriptCommand(process_ready, "ID ... [sync=no]", 1, MEMBERS_MAX, ("sync",)),
     "sync": _multi_id_command(sync),
     "deliver-msgs": _filter_command(deliver_msgs),
     "drop": _filter_command(drop),
     "stabilize": _filter_command(stabilize),
     "isolate": _multi_id_command(isolate),
-    "heal": Command(heal),
-    "crash": Command(crash, "ID [keep]", 1, 2),
+    "heal": ScriptCommand(heal),
+    "crash": ScriptCommand(crash, "ID [keep]", 1, 2),
     "restart": _single_id_command(restart),
-    "compact": Command(compact, "ID [keep=N]", 1, 1, ("keep",)),
-    "report-unreachable": Command(report_unreachable, "ID N", 2, 2),
+    "compact": ScriptCommand(compact, "ID [keep=N]", 1, 1, ("keep",)),
+    "report-unreachable": ScriptCommand(report_unreachable, "ID N", 2, 2),
     "step-down": _single_id_command(step_down),
     "status": _single_id_command(status),
-    "raft-state": Command(raft_state),
-    "raft-log": Command(raft_log, "[ID ...]", 0, MEMBERS_MAX),
+    "raft-state": ScriptCommand(raft_state),
+    "raft-log": ScriptCommand(raft_log, "[ID ...]", 0, MEMBERS_MAX),
 }
 
 

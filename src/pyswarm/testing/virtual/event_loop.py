@@ -99,7 +99,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         # of `_timers` are on the clock of the latest swarm, and time() adds `_offset`.
         self._now, self._offset = START_S, 0.0
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
-        self._tie, self._numbers = count(), count()
+        self._sequence, self._numbers = count(), count()
         self._guest: VirtualGuest | None = None
         self._woken = threading.Event()
         self._jobs: deque[tuple[asyncio.Future[Any], asyncio.Future[Any]]] = deque()
@@ -146,7 +146,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             raise RuntimeError("Event loop is closed")
         if math.isnan(at):
             raise ValueError("the time of a callback must not be NaN")
-        heapq.heappush(self._timers, (at, next(self._tie), timer))
+        heapq.heappush(self._timers, (at, next(self._sequence), timer))
         return timer
 
     def _next_timer(self) -> float:

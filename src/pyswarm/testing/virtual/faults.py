@@ -107,11 +107,11 @@ class FaultInjector:
         size = 1 + rng.below(len(names) // 2)
         is_one_way = rng.chance(self._faults.one_way)
         self._world.note(f"partition {' '.join(names[:size])}{' one way' if is_one_way else ''}")
-        for one in names[:size]:
+        for name in names[:size]:
             for other in names[size:]:
-                network.cut(one, other)
+                network.cut(name, other)
                 if not is_one_way:
-                    network.cut(other, one)
+                    network.cut(other, name)
         try:
             await self._outage(rng)
         finally:
@@ -119,7 +119,7 @@ class FaultInjector:
             network.heal()
 
     async def _fill_disk(self, rng: Rng) -> None:
-        hosts = [one for one in self._world.hosts.values() if one.disk.last_index]  # managers
+        hosts = [host for host in self._world.hosts.values() if host.disk.last_index]  # managers
         if not hosts or (host := rng.choice(hosts)).disk.is_full:
             return
         self._world.note(f"disk full {host.name}")

@@ -100,7 +100,9 @@ class VirtualWorld:
     def _note_commit(self, host: VirtualHost, commit: Commit) -> None:
         if commit.version > self._version:  # every manager publishes it
             self._version = commit.version
-            changes = [f"{one.kind}:{one.id[:6]}:{one.because}" for one in commit.changes]
+            changes = [
+                f"{change.kind}:{change.id[:6]}:{change.because}" for change in commit.changes
+            ]
             self.note(" ".join([host.name, "commit", str(commit.version), *changes]))
 
     def _report(self, violations: Iterable[Violation]) -> None:

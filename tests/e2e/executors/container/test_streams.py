@@ -14,7 +14,7 @@ from engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
 from pyswarm.agent import task_context
 from pyswarm.docker.client import logs
 from pyswarm.executors.container import ContainerExecutor
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
@@ -46,7 +46,7 @@ async def behind_proxy(one: EngineProcess, answer: Answer) -> AsyncIterator[Benc
             async with client, there:
                 request = await client.receive_some()
                 await there.send_all(request)
-                async with beside(partial(pass_on, client, there)):
+                async with run_alongside(partial(pass_on, client, there)):
                     await answer(request, there, client)
         except* trio.BrokenResourceError:
             pass  # one side hung up while the other was sending
@@ -57,7 +57,7 @@ async def behind_proxy(one: EngineProcess, answer: Answer) -> AsyncIterator[Benc
         await server.bind(str(place))
         server.listen()
         async with (
-            beside(partial(trio.serve_listeners, serve, [trio.SocketListener(server)])),
+            run_alongside(partial(trio.serve_listeners, serve, [trio.SocketListener(server)])),
             ContainerExecutor(f"unix://{place}") as executor,
         ):
             with trio.fail_after(PATIENCE_S):

@@ -24,7 +24,7 @@ from pyswarm.docker.api.host_operations import HostState, InitSwarm
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context
 from pyswarm.executors.process import executor as process_executor
 from pyswarm.ioutil.private_paths import private
-from pyswarm.ioutil.process_table import below, is_alive
+from pyswarm.ioutil.process_table import descendants, is_alive
 from pyswarm.model import ContainerSpec, Mount, SwarmSpec, Task, TaskSpec, TaskState
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.storage import MemoryDirectory
@@ -118,8 +118,8 @@ async def test_a_task_whose_supervisor_was_killed_is_gone(tmp_path: Path) -> Non
     async with bench_at(tmp_path) as bench:
         task_id = await bench.start(SHELL.shell("setsid sleep 300 & sleep 300"))
         pid = (await bench.executor.start(task_id)).pid
-        await until(lambda: bool(below(pid)))
-    orphans = below(pid)
+        await until(lambda: bool(descendants(pid)))
+    orphans = descendants(pid)
     os.kill(parent_of(pid), signal.SIGKILL)
     await until(lambda: not is_alive(pid))
     async with bench_at(tmp_path) as bench:

@@ -106,7 +106,7 @@ class Door:
             case operations.Submit(body=body):
                 self.commands.append(body)
                 return self.desk.ask(body)
-            case operations.Seal(data=data):
+            case operations.SealPayload(data=data):
                 return seal(data)
             case operations.CheckDriver(name=name):
                 if name not in self.drivers:
@@ -114,7 +114,7 @@ class Door:
                 return None
             case operations.OpenSealed(sealed=sealed):
                 return sealed.ciphertext
-            case operations.Prepare(spec=spec, auth=auth):
+            case operations.PrepareSpec(spec=spec, auth=auth):
                 container = attrs.evolve(spec.task.container, registry_auth=f"sealed {auth}")
                 task = attrs.evolve(spec.task, container=container)
                 return attrs.evolve(spec, task=task), ("a warning",)

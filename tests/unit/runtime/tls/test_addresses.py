@@ -8,7 +8,7 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import addresses
-from pyswarm.ioutil.addresses import Address, advertise_address, listen_address
+from pyswarm.ioutil.addresses import HostPort, advertise_address, listen_address
 from pyswarm.ioutil.interfaces import Interface, interfaces
 
 
@@ -24,7 +24,7 @@ from pyswarm.ioutil.interfaces import Interface, interfaces
     ],
 )
 def test_addresses_are_split(text: str, host: str, port: int) -> None:
-    assert addresses.split(text) == Address(host, port)
+    assert addresses.split(text) == HostPort(host, port)
 
 
 @pytest.mark.parametrize("text", ["", ":9", "1.2.3.4:x", "1.2.3.4:99999", "1.2.3.4:-1"])
@@ -34,10 +34,10 @@ def test_malformed_addresses_are_rejected(text: str) -> None:
 
 
 def test_default_listen_address_is_the_wildcard() -> None:
-    assert listen_address(None) == Address("0.0.0.0", 2377)
+    assert listen_address(None) == HostPort("0.0.0.0", 2377)
     assert listen_address("lo:7").host == "127.0.0.1"
-    assert listen_address(None, "127.0.0.5:4000") == Address("127.0.0.5", 4000)
-    assert listen_address(None, "192.0.2.9:4000") == Address("0.0.0.0", 2377)  # behind a NAT
+    assert listen_address(None, "127.0.0.5:4000") == HostPort("127.0.0.5", 4000)
+    assert listen_address(None, "192.0.2.9:4000") == HostPort("0.0.0.0", 2377)  # behind a NAT
 
 
 def test_invalid_listen_addresses_are_rejected() -> None:
@@ -48,24 +48,24 @@ def test_invalid_listen_addresses_are_rejected() -> None:
 
 
 def test_advertise_address_is_derived_and_validated() -> None:
-    every, one = Address("0.0.0.0", 2377), Address("127.0.0.2", 9)
+    every, one = HostPort("0.0.0.0", 2377), HostPort("127.0.0.2", 9)
     assert advertise_address(None, one) == one
-    assert advertise_address("192.0.2.1", one) == Address("192.0.2.1", 9)
-    assert advertise_address("192.0.2.1:80", every) == Address("192.0.2.1", 80)
-    assert advertise_address(None, every, "192.0.2.7:1") == Address("192.0.2.7", 1)
+    assert advertise_address("192.0.2.1", one) == HostPort("192.0.2.1", 9)
+    assert advertise_address("192.0.2.1:80", every) == HostPort("192.0.2.1", 80)
+    assert advertise_address(None, every, "192.0.2.7:1") == HostPort("192.0.2.7", 1)
     for text in ("0.0.0.0", "nothing0", "::", ""):
         with pytest.raises(InvalidArgument, match="advertise address must be a non-zero IP"):
             advertise_address(text, every)
 
 
 def test_the_only_address_of_the_system_is_advertised(monkeypatch: pytest.MonkeyPatch) -> None:
-    every = Address("0.0.0.0", 2377)
+    every = HostPort("0.0.0.0", 2377)
     found: list[tuple[str, str]] = []
     monkeypatch.setattr(addresses, "system_addresses", lambda version: found)
     with pytest.raises(InvalidArgument, match="could not find the system's IP address"):
         advertise_address(None, every)
     found.append(("eth0", "192.0.2.1"))
-    assert advertise_address(None, every) == Address("192.0.2.1", 2377)
+    assert advertise_address(None, every) == HostPort("192.0.2.1", 2377)
     found.append(("eth1", "192.0.2.2"))
     with pytest.raises(InvalidArgument) as raised:
         advertise_address(None, every)
@@ -118,15 +118,15 @@ def test_system_addresses_lists_the_usable_candidates(
 def test_ipv6_listener_advertises_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -> None:
     links = (LO, link("eth0", "192.0.2.1", "2001:db8::1", "fe80::1"))
     monkeypatch.setattr(addresses, "interfaces", lambda: links)
-    assert advertise_address(None, Address("::", 9)) == Address("2001:db8::1", 9)
-    assert advertise_address(None, Address("0.0.0.0", 9)) == Address("192.0.2.1", 9)
+    assert advertise_address(None, HostPort("::", 9)) == HostPort("2001:db8::1", 9)
+    assert advertise_address(None, HostPort("0.0.0.0", 9)) == HostPort("192.0.2.1", 9)
 
 
 def test_interface_name_resolves_to_its_only_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    every = Address("0.0.0.0", 2377)
+    every = HostPort("0.0.0.0", 2377)
     links = (link("one", "192.0.2.1"), link("two", "192.0.2.2", "192.0.2.3"), link("none"))
     monkeypatch.setattr(addresses, "interfaces", lambda: links)
-    assert advertise_address("one:9", every) == Address("192.0.2.1", 9)
+    assert advertise_address("one:9", every) == HostPort("192.0.2.1", 9)
     several = r"interface two has more than one IPv4 address \(192\.0\.2\.2 and 192\.0\.2\.3\)"
     for name, words in (("two", several), ("none", "interface none has no usable IPv4 or IPv6")):
         with pytest.raises(InvalidArgument, match=words):

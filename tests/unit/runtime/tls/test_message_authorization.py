@@ -11,7 +11,7 @@ import trio
 import pyswarm.sdk  # noqa: F401 - registers the messages about logs
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import blind_context
+from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, Node, NodeDescription, Request, Role, service_spec
 from pyswarm.model.requests import CreateService, SetAttachments
 from pyswarm.model.session import (
@@ -189,7 +189,7 @@ async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.Mo
 async def whisper(port: int, message: Any) -> None:
     """Say one thing on a line of its own, and hang up."""
     tcp = await trio.open_tcp_stream("127.0.0.2", port)
-    line = connection.Connection(Channel(tcp, blind_context()), dialed=True)
+    line = connection.Connection(Channel(tcp, unverified_context()), dialed=True)
     await line.handshake(Hello(), now=0.0)
     line.put(message)
     await line._write_waiting()

@@ -111,7 +111,12 @@ class Mirror:
         changes = {kind: self._changes(kind, found) for kind, found in draft.items()}
         if not any(changes.values()):
             return None
-        seen = [one.new.version for found in changes.values() for one in found.values() if one.new]
+        seen = [
+            change.new.version
+            for found in changes.values()
+            for change in found.values()
+            if change.new
+        ]
         return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
 
     def _apply_answer(
@@ -177,8 +182,8 @@ class Mirror:
         service_id = data.get("ServiceID", "")
         services = draft["service"]
         service = services[service_id] if service_id in services else self.store.service(service_id)
-        for one in data.get("NetworksAttachments") or ():
-            network = one.get("Network") or {}
+        for attachment in data.get("NetworksAttachments") or ():
+            network = attachment.get("Network") or {}
             # No list of networks includes it.
             if (network.get("Spec") or {}).get("Name") in NODE_LOCAL_NETWORKS:
                 draft["network"].setdefault(network["ID"], attached_network_of(network))

@@ -24,7 +24,7 @@ def merge_change(original: Any, old: Any, new: Any) -> Any:
                 result[key] = merge_change(original.get(key), old.get(key), value)
         return result
     if isinstance(original, list) and isinstance(old, list) and isinstance(new, list):
-        return [_merge_item(original, old, one) for one in new]
+        return [_merge_item(original, old, item) for item in new]
     return new
 
 

@@ -131,7 +131,7 @@ def show_container(spec: ContainerSpec, given: Collection[str] = ()) -> dict[str
             Sysctls=dict(spec.sysctls),
             CapabilityAdd=spec.capability_add,
             CapabilityDrop=spec.capability_drop,
-            Ulimits=[ULIMIT.show_all_fields(one) for one in spec.ulimits],
+            Ulimits=[ULIMIT.show_all_fields(ulimit) for ulimit in spec.ulimits],
             OomScoreAdj=spec.oom_score_adj,
         ),
     }

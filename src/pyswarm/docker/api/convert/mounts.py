@@ -135,7 +135,7 @@ def _show_volume(options: VolumeOptions | None, has_driver: bool) -> dict[str, A
 def _tmpfs_of(data: GoStruct | None) -> TmpfsOptions | None:
     if data is None:
         return None
-    options = [list(one) for one in data.given("Options") or ()]
+    options = [list(option) for option in data.given("Options") or ()]
     return TmpfsOptions(
         size_bytes=data.number("SizeBytes"),
         mode=data.number("Mode"),

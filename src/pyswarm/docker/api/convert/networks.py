@@ -53,7 +53,7 @@ def network_spec_of(data: GoStruct) -> NetworkSpec:
 def _ipam_of(data: GoStruct | None) -> IPAMOptions:
     if data is None:
         return IPAMOptions()
-    configs = tuple(RANGE.made(one) for one in data.each("Config"))
+    configs = tuple(RANGE.made(config) for config in data.each("Config"))
     return IPAMOptions(data.text("Driver") or IPAM_DRIVER, configs, data.map("Options"))
 
 
@@ -67,7 +67,7 @@ def show_network_request(spec: NetworkSpec) -> dict[str, Any]:
         "Attachable": spec.attachable,
         "IPAM": {
             "Driver": spec.ipam.driver,
-            "Config": [RANGE.show_all_fields(one) for one in spec.ipam.configs],
+            "Config": [RANGE.show_all_fields(config) for config in spec.ipam.configs],
             "Options": dict(spec.ipam.options),
         },
         "Options": dict(spec.driver_options),
@@ -91,7 +91,7 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
         IPAM={
             "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_placed else "",
             "Options": (dict(spec.ipam.options) or None) if is_placed else None,
-            "Config": [RANGE.show(one) for one in network.ipam],
+            "Config": [RANGE.show(config) for config in network.ipam],
         },
         Internal=spec.internal,
         Attachable=spec.attachable,
@@ -158,7 +158,7 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     if network.ipam:
         shown["IPAMOptions"] = {
             "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
-            "Configs": [ATTACHMENT_RANGE.show(one) for one in network.ipam],
+            "Configs": [ATTACHMENT_RANGE.show(config) for config in network.ipam],
         }
     return shown
 
@@ -171,5 +171,5 @@ def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:
         return {}
     return {
         "Driver": driver(spec.ipam.driver, spec.ipam.options),
-        **omitempty(Configs=[ATTACHMENT_RANGE.show(one) for one in spec.ipam.configs]),
+        **omitempty(Configs=[ATTACHMENT_RANGE.show(config) for config in spec.ipam.configs]),
     }

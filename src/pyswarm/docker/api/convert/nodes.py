@@ -61,9 +61,9 @@ def availability_of(word: str) -> Availability:
 
 
 def _parse_enum(kind: type[E], what: str, word: str) -> E:
-    for one in kind:
-        if str(one) == word.lower():
-            return one
+    for member in kind:
+        if str(member) == word.lower():
+            return member
     raise InvalidArgument(f"invalid {what}: {go_quote(word)}")
 
 

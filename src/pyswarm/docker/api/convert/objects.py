@@ -135,7 +135,9 @@ def _description_of(data: Json) -> NodeDescription:
         ),
         engine_version=engine.get("EngineVersion", ""),
         engine_labels=engine.get("Labels") or {},
-        plugins=tuple(Plugin(one["Type"], one["Name"]) for one in engine.get("Plugins") or ()),
+        plugins=tuple(
+            Plugin(plugin["Type"], plugin["Name"]) for plugin in engine.get("Plugins") or ()
+        ),
         tls=tls_of(tls) if tls else None,
     )
 
@@ -195,8 +197,8 @@ def attached_network_of(data: Json) -> Network:
 
 def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
     return tuple(
-        IPAMConfig(one.get("Subnet", ""), one.get("Range", ""), one.get("Gateway", ""))
-        for one in configs or ()
+        IPAMConfig(config.get("Subnet", ""), config.get("Range", ""), config.get("Gateway", ""))
+        for config in configs or ()
     )
 
 
@@ -288,8 +290,8 @@ def _endpoint_of(data: Json) -> Endpoint | None:
         return None
     return Endpoint(
         spec=endpoint_spec_of(decode_part(shapes.ENDPOINT_SPEC, spec)) or EndpointSpec(),
-        ports=tuple(port_of(one) for one in given.each("Ports")),
-        virtual_ips=tuple(VirtualIP(one["NetworkID"], one.get("Addr", "")) for one in vips),
+        ports=tuple(port_of(port) for port in given.each("Ports")),
+        virtual_ips=tuple(VirtualIP(vip["NetworkID"], vip.get("Addr", "")) for vip in vips),
     )
 
 

@@ -66,7 +66,7 @@ def go_quote(text: str) -> str:
 def enum_member(kind: type[E], word: str, default: E) -> E:
     """Return the enum's member that ``word`` names, ignoring case; ``default`` if there is none."""
     lowered = word.lower()
-    return next((one for one in kind if str(one) == lowered), default)
+    return next((member for member in kind if str(member) == lowered), default)
 
 
 def name_and_labels(name: str, labels: Labels) -> dict[str, Any]:
@@ -108,7 +108,7 @@ def sorted_map(content: Mapping[str, str]) -> dict[str, str]:
 
 def _without_null(content: Any) -> Any:
     """Replace null in a list of strings by the empty string, as Go does."""
-    return [one or "" for one in content] if isinstance(content, list) else content
+    return [item or "" for item in content] if isinstance(content, list) else content
 
 
 class GoStruct:
@@ -136,18 +136,20 @@ class GoStruct:
 
     def texts(self, key: str) -> tuple[str, ...]:
         found = self._fields.get(key)
-        return tuple(one or "" for one in found) if found else ()
+        return tuple(item or "" for item in found) if found else ()
 
     def map(self, key: str) -> Mapping[str, str]:
         return self._fields.get(key) or no_labels
 
     def plain(self, names: Mapping[str, str]) -> dict[str, Any]:
         """Return the fields that are set, renamed by the mapping ``names``."""
-        return {names[key]: _without_null(one) for key, one in self._fields.items() if key in names}
+        return {
+            names[key]: _without_null(item) for key, item in self._fields.items() if key in names
+        }
 
     def each(self, key: str) -> list[GoStruct]:
         found = self._fields.get(key)
-        return [GoStruct(one or {}) for one in found] if found else []
+        return [GoStruct(item or {}) for item in found] if found else []
 
     def converted(self, key: str, convert: Callable[[GoStruct], T]) -> tuple[T, ...]:
         """Return a list of structs, each converted."""
@@ -181,8 +183,10 @@ class StructMapping(Generic[T]):
         self._cls = cls
         self._names = names
         self._durations = durations
-        required = [one for one in attrs.fields(cast("Any", cls)) if one.default is attrs.NOTHING]
-        self._zeros = {one.name: _ZEROS[one.type] for one in required}
+        required = [
+            field for field in attrs.fields(cast("Any", cls)) if field.default is attrs.NOTHING
+        ]
+        self._zeros = {field.name: _ZEROS[field.type] for field in required}
 
     def of(self, data: GoStruct | None) -> T | None:
         """Convert a decoded struct by pointer; None if it is missing."""
@@ -203,7 +207,9 @@ class StructMapping(Generic[T]):
         """Convert a value to JSON with all fields."""
         shown = {}
         for key, name in self._names.items():
-            one = getattr(value, name)
-            is_map = isinstance(one, Mapping)
-            shown[key] = duration(one) if name in self._durations else dict(one) if is_map else one
+            item = getattr(value, name)
+            is_map = isinstance(item, Mapping)
+            shown[key] = (
+                duration(item) if name in self._durations else dict(item) if is_map else item
+            )
         return shown

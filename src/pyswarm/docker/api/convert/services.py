@@ -127,10 +127,10 @@ def show_service_status(
     reported, and do not count as running, as in the docker CLI's own count for older engines.
     """
     iteration = service.job_status.iteration if service.job_status is not None else None
-    counted = [one for one in tasks if iteration is None or one.job_iteration == iteration]
-    running = sum(one.state is TaskState.RUNNING and one.node_id not in down for one in counted)
-    completed = sum(one.state is TaskState.COMPLETE for one in counted)
-    wanted = sum(one.desired_state is TaskState.RUNNING for one in counted)
+    counted = [task for task in tasks if iteration is None or task.job_iteration == iteration]
+    running = sum(task.state is TaskState.RUNNING and task.node_id not in down for task in counted)
+    completed = sum(task.state is TaskState.COMPLETE for task in counted)
+    wanted = sum(task.desired_state is TaskState.RUNNING for task in counted)
     match service.spec.mode:
         case Replicated(replicas=replicas):
             desired, completed = replicas, 0
@@ -138,8 +138,8 @@ def show_service_status(
             desired = at_once  # as in Docker, even when all are complete
         case GlobalJob():
             desired = sum(
-                one.desired_state is TaskState.COMPLETE and one.state is not TaskState.COMPLETE
-                for one in counted
+                task.desired_state is TaskState.COMPLETE and task.state is not TaskState.COMPLETE
+                for task in counted
             )
         case _:
             desired, completed = wanted, 0
@@ -260,7 +260,7 @@ def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
         raise InvalidArgument(f"invalid resolution mode: {go_quote(mode)}")
     return EndpointSpec(
         enum_member(EndpointMode, mode, EndpointMode.VIP),
-        tuple(port_of(one) for one in data.each("Ports")),
+        tuple(port_of(port) for port in data.each("Ports")),
     )
 
 

@@ -93,9 +93,9 @@ class TaskConverter:
                 return spec
         spec = _task_spec_of(raw)
         if service is not None:  # one object for equal specs: they are compared often
-            for one in (service.spec, service.previous_spec):
-                if one is not None and one.task == spec:
-                    spec = one.task
+            for candidate in (service.spec, service.previous_spec):
+                if candidate is not None and candidate.task == spec:
+                    spec = candidate.task
         known.appendleft((raw, spec))
         return spec
 
@@ -151,7 +151,7 @@ def _attachment_of(data: Json) -> NetworkAttachment:
 def _ports_of(data: Json) -> tuple[PortConfig, ...]:
     if not data.get("Ports"):
         return ()
-    return tuple(port_of(one) for one in decode_part(shapes.ENDPOINT_SPEC, data).each("Ports"))
+    return tuple(port_of(port) for port in decode_part(shapes.ENDPOINT_SPEC, data).each("Ports"))
 
 
 def _generic_of(given: Any) -> tuple[GenericResource, ...]:

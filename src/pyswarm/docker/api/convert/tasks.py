@@ -111,7 +111,7 @@ def show_task_spec(spec: TaskSpec, *, runtime: bool = True) -> dict[str, Any]:
             RestartPolicy=_show_restart(spec),
             Placement=_show_placement(spec),
         ),
-        **omitempty(Networks=[ATTACHMENT.show(one) for one in spec.networks]),
+        **omitempty(Networks=[ATTACHMENT.show(network) for network in spec.networks]),
         **nonnull(LogDriver=show_log_driver(spec.log_driver)),
         "ForceUpdate": spec.force_update,
         **omitempty(Runtime=kind if runtime else ""),
@@ -156,9 +156,11 @@ def _plugin_of(data: GoStruct) -> dict[str, Any]:
         remote=data.text("remote"),
         privileges=[
             omitempty(
-                name=one.text("name"), description=one.text("description"), value=one.texts("value")
+                name=privilege.text("name"),
+                description=privilege.text("description"),
+                value=privilege.texts("value"),
             )
-            for one in data.each("privileges")
+            for privilege in data.each("privileges")
         ],
         disabled=data.flag("disabled"),
         env=data.texts("env"),
@@ -206,8 +208,11 @@ def generic_of(given: list[GoStruct]) -> tuple[GenericResource, ...]:
     """Convert generic resources; all named values of one kind become one entry."""
     found: list[GenericResource] = []
     names: dict[str, list[str]] = {}
-    for one in given:
-        discrete, named = one.pointer("DiscreteResourceSpec"), one.pointer("NamedResourceSpec")
+    for resource in given:
+        discrete, named = (
+            resource.pointer("DiscreteResourceSpec"),
+            resource.pointer("NamedResourceSpec"),
+        )
         if discrete is not None:
             found.append(GenericResource(discrete.text("Kind"), discrete.number("Value")))
         elif named is not None:
@@ -245,13 +250,17 @@ def show_resources(amount: Resources) -> dict[str, Any]:
 def show_generic(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]]:
     """Convert generic resources: one entry for each name, or one with a count."""
     shown: list[dict[str, Any]] = []
-    for one in resources:
-        if one.names:
+    for resource in resources:
+        if resource.names:
             shown += [
-                {"NamedResourceSpec": omitempty(Kind=one.kind, Value=name)} for name in one.names
+                {"NamedResourceSpec": omitempty(Kind=resource.kind, Value=name)}
+                for name in resource.names
             ]
-        elif not one.thousandths:  # Docker has no shares: they are shown as labels of the service
-            shown.append({"DiscreteResourceSpec": omitempty(Kind=one.kind, Value=one.count)})
+        # Docker has no shares: they are shown as labels of the service.
+        elif not resource.thousandths:
+            shown.append(
+                {"DiscreteResourceSpec": omitempty(Kind=resource.kind, Value=resource.count)}
+            )
     return shown
 
 
@@ -262,7 +271,7 @@ def _restart_of(data: GoStruct | None) -> RestartPolicy | None:
     if data is None:
         return None
     word = data.text("Condition") or "any"
-    condition = next((one for one in RestartCondition if str(one) == word), None)
+    condition = next((condition for condition in RestartCondition if str(condition) == word), None)
     if condition is None:
         raise InvalidArgument(f"invalid RestartCondition: {go_quote(word)}")
     return RestartPolicy(
@@ -287,7 +296,7 @@ def _show_restart(spec: TaskSpec) -> dict[str, Any] | None:
 
 
 def _placement_of(data: GoStruct) -> Placement:
-    spreads = [one.pointer("Spread") for one in data.each("Preferences")]
+    spreads = [preference.pointer("Spread") for preference in data.each("Preferences")]
     return Placement(
         constraints=data.texts("Constraints"),
         preferences=tuple(
@@ -295,7 +304,8 @@ def _placement_of(data: GoStruct) -> Placement:
         ),
         max_replicas=data.number("MaxReplicas"),
         platforms=tuple(
-            Platform(one.text("OS"), one.text("Architecture")) for one in data.each("Platforms")
+            Platform(platform.text("OS"), platform.text("Architecture"))
+            for platform in data.each("Platforms")
         ),
     )
 
@@ -304,9 +314,12 @@ def _show_placement(spec: TaskSpec) -> dict[str, Any] | None:
     placement = spec.placement
     shown = omitempty(
         Constraints=placement.constraints,
-        Preferences=[{"Spread": {"SpreadDescriptor": one.spread}} for one in placement.preferences],
+        Preferences=[
+            {"Spread": {"SpreadDescriptor": preference.spread}}
+            for preference in placement.preferences
+        ],
         MaxReplicas=placement.max_replicas,
-        Platforms=[show_platform(one) for one in placement.platforms],
+        Platforms=[show_platform(platform) for platform in placement.platforms],
     )
     return shown if shown or PLACEMENT in spec.given else None
 

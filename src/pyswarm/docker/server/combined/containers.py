@@ -17,7 +17,7 @@ from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, strict_bool
 from pyswarm.docker.api.local import Container
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
-from pyswarm.docker.server.combined.records import Record
+from pyswarm.docker.server.combined.records import ContainerRecord
 from pyswarm.docker.server.combined.standalone import StandaloneContainers
 from pyswarm.docker.server.combined.wiring import GATEWAY
 from pyswarm.errors import SwarmError
@@ -57,7 +57,7 @@ class ContainerViews:
         """Return the holders as the engine lists them, by the value of their label."""
         query = {"all": True, "filters": {"label": [HOLDER_LABEL]}}
         rows = items(await self._client.ask("GET", "/containers/json", query))
-        return {fields(one, "Labels")[HOLDER_LABEL]: one for one in rows}
+        return {fields(row, "Labels")[HOLDER_LABEL]: row for row in rows}
 
     async def owner(self, token: str) -> str:
         """Return the id of the container whose holder has this label; "" if there is none."""
@@ -70,15 +70,15 @@ class ContainerViews:
 
     async def rows(self, rows: Sequence[Json]) -> list[Json]:
         """Return the rows of a list, without holders."""
-        rows = [one for one in rows if HOLDER_LABEL not in fields(one, "Labels")]
+        rows = [row for row in rows if HOLDER_LABEL not in fields(row, "Labels")]
         records = self._standalone.records.all
-        own = [one for one in rows if one["Id"] in records or TASK_LABEL in fields(one, "Labels")]
+        own = [row for row in rows if row["Id"] in records or TASK_LABEL in fields(row, "Labels")]
         holders = await self.holders() if own else {}
         for row in own:
             record, task_id = records.get(row["Id"]), fields(row, "Labels").get(TASK_LABEL, "")
             holder = holders.get(record.token if record is not None else task_id)
             networks = self._networks(row, holder, task_id, is_running=row["State"] in RUNNING)
-            shown = {name: {**one, "Aliases": None} for name, one in networks.items()}
+            shown = {name: {**endpoint, "Aliases": None} for name, endpoint in networks.items()}
             row["NetworkSettings"] = {**fields(row, "NetworkSettings"), "Networks": shown}
             if record is not None and record.holder:
                 mode = record.host_config.get("NetworkMode") or "default"
@@ -143,7 +143,7 @@ class ContainerViews:
         host |= {name: fields(details, "HostConfig").get(name) for name in FROM_SPEC}
         host["NetworkMode"] = "default"
         for bindings in fields(host, "PortBindings").values():
-            bindings[:] = [{**one, "HostIp": ""} for one in bindings]
+            bindings[:] = [{**binding, "HostIp": ""} for binding in bindings]
         ports = _ports(details, list(fields(config, "ExposedPorts")))
         if ports:
             config["ExposedPorts"] = {name: {} for name in ports}
@@ -177,15 +177,15 @@ class ContainerViews:
         record = self._standalone.records.all.get(id)
         hidden = ("none", GATEWAY) if self._uses_holder(found) else ()
         networks = {
-            name: dict(one)
-            for name, one in fields(holder or found, "NetworkSettings", "Networks").items()
+            name: dict(endpoint)
+            for name, endpoint in fields(holder or found, "NetworkSettings", "Networks").items()
             if name not in hidden and (holder or not hidden)
         }
         for name, endpoint in networks.items():
             if holder is not None and endpoint.get("Aliases"):
                 own = (holder["Id"][:12], id[:12], str(found.get("Name")).lstrip("/"))
                 endpoint["Aliases"] = [
-                    *(one for one in endpoint["Aliases"] if one not in own),
+                    *(alias for alias in endpoint["Aliases"] if alias not in own),
                     id[:12],
                 ]
             if (network := lookup(name)) is not None and network.is_node_local:
@@ -198,9 +198,11 @@ class ContainerViews:
         ):
             tasks.append(task)
         for task in tasks:
-            for one in task.networks:
-                if one.addresses and (network := lookup(one.network_id)) is not None:
-                    shown = replace(one, aliases=(), addresses=one.addresses if is_running else ())
+            for attachment in task.networks:
+                if attachment.addresses and (network := lookup(attachment.network_id)) is not None:
+                    shown = replace(
+                        attachment, aliases=(), addresses=attachment.addresses if is_running else ()
+                    )
                     networks[network.spec.name] = show_endpoint(shown, task.id, id)
         ids = record.network_ids if record is not None else {}
         for reference, settings in record.endpoints.items() if record is not None else ():
@@ -261,7 +263,7 @@ class ContainerViews:
 
 def without_holder_image(images: Sequence[Json]) -> list[Json]:
     """Return a list of images without the holders' one."""
-    return [one for one in images if f"{REPOSITORY}:latest" not in items(one.get("RepoTags"))]
+    return [image for image in images if f"{REPOSITORY}:latest" not in items(image.get("RepoTags"))]
 
 
 def row_filter(filters: Filters) -> Callable[[Json], bool]:
@@ -278,8 +280,8 @@ def row_filter(filters: Filters) -> Callable[[Json], bool]:
 
     def matches(row: Json) -> bool:
         has_network = any(
-            name == wanted or str(one.get("NetworkID")).startswith(wanted)
-            for name, one in fields(row, "NetworkSettings", "Networks").items()
+            name == wanted or str(endpoint.get("NetworkID")).startswith(wanted)
+            for name, endpoint in fields(row, "NetworkSettings", "Networks").items()
             for wanted in networks
         )
         has_port = any(
@@ -300,7 +302,7 @@ def _port_range(name: str, text: str) -> tuple[range, str]:
     return range(int(found[1]), int(found[2] or found[1]) + 1), found[3] or "tcp"
 
 
-def _restore_settings(found: Json, record: Record) -> None:
+def _restore_settings(found: Json, record: ContainerRecord) -> None:
     config = found["Config"]
     exposed = {**fields(config, "ExposedPorts"), **fields(record.config, "ExposedPorts")}
     config |= record.config | ({"ExposedPorts": exposed} if exposed else {})
@@ -310,13 +312,13 @@ def _restore_settings(found: Json, record: Record) -> None:
 def _without_own_files(mounts: Any, task_id: str) -> list[Any]:
     """Leave out the secrets, configs and network files, which Docker does not show as mounts."""
     own = (f"/{task_id}/secrets/", f"/{task_id}/configs/")
-    return [one for one in items(mounts) if not any(part in str(one) for part in own)]
+    return [mount for mount in items(mounts) if not any(part in str(mount) for part in own)]
 
 
 def _ports(details: Json, exposed: Sequence[str]) -> Json:
     """Return a task's ``NetworkSettings.Ports``. The node publishes ports for IPv4 and IPv6."""
     published = {
-        name: [{**one, "HostIp": host} for one in bindings for host in ("0.0.0.0", "::")]
+        name: [{**binding, "HostIp": host} for binding in bindings for host in ("0.0.0.0", "::")]
         for name, bindings in fields(details, "NetworkSettings", "Ports").items()
     }
     return dict.fromkeys(exposed) | published
@@ -328,7 +330,7 @@ def _port_rows(ports: Json) -> list[Json]:
         number, _, protocol = name.partition("/")
         port = {"PrivatePort": int(number), "Type": protocol or "tcp"}
         public = [{"IP": b["HostIp"], "PublicPort": int(b["HostPort"])} for b in bindings or ()]
-        rows += [{**one, **port} for one in public] or [port]
+        rows += [{**binding, **port} for binding in public] or [port]
     return rows
 
 

@@ -23,7 +23,7 @@ FORMAT = 1
 
 
 @attrs.define(eq=False)
-class Record:
+class ContainerRecord:
     """One container. If it was created on an overlay network, it has a holder, which owns its
     namespace and all its networks. Otherwise ``endpoints`` has only its overlay networks."""
 
@@ -44,20 +44,20 @@ class Record:
         return self.token and HOLDER_NAME + self.token
 
 
-class Records:
+class ContainerRecords:
     """All records, by container id. Raises ``InvalidArgument`` if the file cannot be read."""
 
     def __init__(self, state_dir: Path) -> None:
         self._path = state_dir / FILE
         self._lock = trio.Lock()
-        self.all: dict[str, Record] = {one.id: one for one in self._load()}
+        self.all: dict[str, ContainerRecord] = {record.id: record for record in self._load()}
 
-    def _load(self) -> list[Record]:
+    def _load(self) -> list[ContainerRecord]:
         try:
             stored = json.loads(self._path.read_bytes())
             if stored["format"] != FORMAT:
                 raise ValueError(f"its format is {stored['format']}, expected {FORMAT}")
-            return [Record(**one) for one in stored["containers"]]
+            return [ContainerRecord(**entry) for entry in stored["containers"]]
         except FileNotFoundError:
             return []
         except (ValueError, LookupError, TypeError) as problem:
@@ -70,6 +70,6 @@ class Records:
         """Write the file; it is on disk on return."""
         with trio.CancelScope(shield=True), disk_errors(FILE):
             async with self._lock:
-                containers = [attrs.asdict(one) for one in self.all.values()]
+                containers = [attrs.asdict(record) for record in self.all.values()]
                 data = json.dumps({"format": FORMAT, "containers": containers}).encode()
                 await trio.to_thread.run_sync(replace_file, SystemFiles(), self._path, data)

@@ -25,7 +25,7 @@ from pyswarm.docker.server.combined.containers import (
     row_filter,
     without_holder_image,
 )
-from pyswarm.docker.server.combined.records import Records
+from pyswarm.docker.server.combined.records import ContainerRecords
 from pyswarm.docker.server.combined.standalone import StandaloneContainers
 from pyswarm.docker.server.combined.wiring import GATEWAY
 from pyswarm.errors import Unavailable
@@ -68,7 +68,9 @@ class Exchange:
 
     def about(self, reference: str) -> Exchange:
         """Return the same request about another object."""
-        old, new = (f"/{self.parts[0]}/{one}" for one in (self.parts[1], quote(reference, safe="")))
+        old, new = (
+            f"/{self.parts[0]}/{segment}" for segment in (self.parts[1], quote(reference, safe=""))
+        )
         return attrs.evolve(self, target=self.target.replace(old, new, 1))
 
     async def to_engine(self) -> Response:
@@ -97,7 +99,7 @@ class CombinedRoutes:
     ) -> None:
         self._client = client
         self.standalone: StandaloneContainers = StandaloneContainers(
-            client, node, Records(state_dir)
+            client, node, ContainerRecords(state_dir)
         )
         self.views: ContainerViews = ContainerViews(client, node, self.standalone)
 
@@ -177,14 +179,16 @@ class CombinedRoutes:
         own = await call.to_swarm()
         if own.status != 200:
             return own
-        theirs = [self._as_swarm_network(one) for one in items(await call.from_engine())]
+        theirs = [self._as_swarm_network(network) for network in items(await call.from_engine())]
         listed = json.loads(own.body)
-        swarm = [one for one in listed if one["Scope"] == "swarm"]
-        ids, names = {one["Id"] for one in swarm}, {one["Name"] for one in theirs}
+        swarm = [network for network in listed if network["Scope"] == "swarm"]
+        ids, names = {network["Id"] for network in swarm}, {network["Name"] for network in theirs}
         scopes = call.filters.get("scope", ())
         theirs = [n for n in theirs if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)]
         # Every node of Docker's has the gateway, but the engine gets it only when it is needed.
-        gateway = [one for one in listed if one["Name"] == GATEWAY and GATEWAY not in names]
+        gateway = [
+            network for network in listed if network["Name"] == GATEWAY and GATEWAY not in names
+        ]
         return json_response([*swarm, *theirs, *gateway])
 
     def _as_swarm_network(self, found: dict[str, Any]) -> dict[str, Any]:
@@ -215,9 +219,11 @@ class CombinedRoutes:
         try:
             found = await call.about(own.get("Name", reference)).from_engine()
         except NoSuchObject:
-            mine = await call.to_swarm()
-            if own or (mine.status == 200 and json.loads(mine.body)["Name"] == GATEWAY):
-                return mine
+            swarm_response = await call.to_swarm()
+            if own or (
+                swarm_response.status == 200 and json.loads(swarm_response.body)["Name"] == GATEWAY
+            ):
+                return swarm_response
             raise
         endpoints = {}
         for id, endpoint in fields(found, "Containers").items():

@@ -21,7 +21,7 @@ import trio
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.networks import NO_CONNECT, NO_DISCONNECT
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
-from pyswarm.docker.server.combined.records import Record, Records
+from pyswarm.docker.server.combined.records import ContainerRecord, ContainerRecords
 from pyswarm.docker.server.combined.wiring import Wiring
 from pyswarm.docker.server.engine_events import engine_events
 from pyswarm.errors import SwarmError
@@ -54,11 +54,14 @@ class StandaloneContainers:
     """The stand-alone containers of one engine that use overlay networks."""
 
     def __init__(
-        self, client: EngineClient, node: Callable[[], RunningNode | None], records: Records
+        self,
+        client: EngineClient,
+        node: Callable[[], RunningNode | None],
+        records: ContainerRecords,
     ) -> None:
         self._client = client
         self._node = node
-        self.records: Records = records
+        self.records: ContainerRecords = records
         self.wiring: Wiring = Wiring(client, node)
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         # Each container's state at its last reconciliation.
@@ -78,7 +81,7 @@ class StandaloneContainers:
         is_shared = mode in ("host", "none") or ":" in mode
         if is_shared or self._node() is None or given.keys() <= {*ENGINE_MODES}:
             return None
-        record, warnings = Record("", token=secrets.token_hex(12)), list[str]()
+        record, warnings = ContainerRecord("", token=secrets.token_hex(12)), list[str]()
         has_overlay = False
         for reference, settings in given.items():
             is_default = reference == "default"
@@ -91,14 +94,16 @@ class StandaloneContainers:
             return None
         record.config = {name: config[name] for name in MOVED_CONFIG if config.get(name)}
         record.host_config = {name: host.pop(name) for name in MOVED_HOST_CONFIG if name in host}
-        body = {name: one for name, one in config.items() if name not in MOVED_CONFIG}
+        body = {name: endpoint for name, endpoint in config.items() if name not in MOVED_CONFIG}
         body |= {"HostConfig": {**host, "NetworkMode": f"container:{record.holder}"}}
         body.pop("NetworkingConfig", None)
         with trio.CancelScope(shield=True):
             made = await self._create(record, body, create)
         return {**made, "Warnings": [*items(made.get("Warnings")), *warnings]}
 
-    async def _create(self, record: Record, body: dict[str, Any], create: Create) -> dict[str, Any]:
+    async def _create(
+        self, record: ContainerRecord, body: dict[str, Any], create: Create
+    ) -> dict[str, Any]:
         try:
             if self._client.is_podman:  # it needs the holder now, and does not take its host name
                 await self.wiring.create_holder(record, {}, {})
@@ -117,18 +122,18 @@ class StandaloneContainers:
     @asynccontextmanager
     async def starting(self, reference: str) -> AsyncIterator[None]:
         """Provide a container with its networks while the engine starts it within the block."""
-        found = await self._inspect(reference) if self.records.all else None
-        if found is not None:
-            await self.release_ended(but=found["Id"])  # it may need their ports or addresses
-        if found is None or (record := self.records.all.get(found["Id"])) is None:
+        details = await self._inspect(reference) if self.records.all else None
+        if details is not None:
+            await self.release_ended(but=details["Id"])  # it may need their ports or addresses
+        if details is None or (record := self.records.all.get(details["Id"])) is None:
             yield
             return
         async with self._lock_for_change(record.id):
             try:
-                await self._set_up_networks(record, found)
+                await self._set_up_networks(record, details)
             except SwarmError:
-                is_new = fields(found, "State").get("Status") not in RUNNING
-                if is_new and fields(found, "HostConfig").get("AutoRemove"):
+                is_new = fields(details, "State").get("Status") not in RUNNING
+                if is_new and fields(details, "HostConfig").get("AutoRemove"):
                     await delete(self._client, record.id)  # the client waits for this
                 raise
             yield
@@ -137,47 +142,51 @@ class StandaloneContainers:
 
     async def connect(self, reference: str, request: Mapping[str, Any]) -> bool:
         """Connect a container to a network; return False if the engine can do so alone."""
-        found = await self._inspect(str(request.get("Container") or ""))
-        if found is None:
+        details = await self._inspect(str(request.get("Container") or ""))
+        if details is None:
             return False
         name, is_overlay = await self.wiring.resolve(reference)
-        async with self._lock_for_change(found["Id"]):
-            record = self.records.all.get(found["Id"]) or Record(found["Id"])
+        async with self._lock_for_change(details["Id"]):
+            record = self.records.all.get(details["Id"]) or ContainerRecord(details["Id"])
             if not is_overlay and not record.holder:
                 return False
-            mode = str(fields(found, "HostConfig").get("NetworkMode"))
-            if TASK_LABEL in fields(found, "Config", "Labels"):
+            mode = str(fields(details, "HostConfig").get("NetworkMode"))
+            if TASK_LABEL in fields(details, "Config", "Labels"):
                 raise Refused(403, NO_CONNECT)
             if not record.holder and (mode in ("host", "none") or ":" in mode):
                 raise Refused(400, f"a container with the network mode {mode} cannot be connected")
-            if name in record.endpoints and fields(found, "State").get("Running"):
-                own = str(found["Name"]).lstrip("/")
+            if name in record.endpoints and fields(details, "State").get("Running"):
+                own = str(details["Name"]).lstrip("/")
                 raise Refused(409, f"{own} is already attached to network {name}")
             settings = _validate_endpoint(request.get("EndpointConfig"))
             for warning in _ignored_setting_warnings(name, settings) if is_overlay else ():
-                logger.warning("container %s: %s", found["Name"], warning)
+                logger.warning("container %s: %s", details["Name"], warning)
             await self._change(record, {**record.endpoints, name: settings})
         return True
 
     async def disconnect(self, reference: str, request: Mapping[str, Any]) -> bool:
         """Disconnect a container from a network; return False if the engine can do so alone."""
-        found = await self._inspect(str(request.get("Container") or ""))
-        if found is None:
+        details = await self._inspect(str(request.get("Container") or ""))
+        if details is None:
             return False
         name, is_overlay = await self.wiring.resolve(reference)
-        async with self._lock_for_change(found["Id"]):
-            record = self.records.all.get(found["Id"]) or Record(found["Id"])
-            kept = {n: one for n, one in record.endpoints.items() if n not in (name, reference)}
+        async with self._lock_for_change(details["Id"]):
+            record = self.records.all.get(details["Id"]) or ContainerRecord(details["Id"])
+            kept = {
+                n: endpoint
+                for n, endpoint in record.endpoints.items()
+                if n not in (name, reference)
+            }
             if kept != record.endpoints:
                 await self._change(record, kept)
                 return True
             if not record.holder and not (is_overlay and self.wiring.swarm_network(name)):
                 return False
-            if TASK_LABEL in fields(found, "Config", "Labels"):
+            if TASK_LABEL in fields(details, "Config", "Labels"):
                 raise Refused(403, NO_DISCONNECT)
             raise Refused(500, f"container {record.id} is not connected to network {name}")
 
-    async def _change(self, record: Record, endpoints: dict[str, dict[str, Any]]) -> None:
+    async def _change(self, record: ContainerRecord, endpoints: dict[str, dict[str, Any]]) -> None:
         """Change a container's networks; after an error it keeps the old ones."""
         before, record.endpoints = record.endpoints, endpoints
         self.records.all[record.id] = record
@@ -252,8 +261,8 @@ class StandaloneContainers:
             return
         query = {"all": True, "filters": {"id": ids}}
         rows = {
-            one["Id"]: one
-            for one in items(await self._client.ask("GET", "/containers/json", query))
+            row["Id"]: row
+            for row in items(await self._client.ask("GET", "/containers/json", query))
         }
         async with trio.open_nursery() as nursery:
             for container_id in ids:
@@ -295,50 +304,50 @@ class StandaloneContainers:
         self._errors.pop(container_id, None)
         return True
 
-    async def _set_up_networks(self, record: Record, found: Mapping[str, Any]) -> None:
+    async def _set_up_networks(self, record: ContainerRecord, details: Mapping[str, Any]) -> None:
         before = record.network_ids
-        await self.wiring.set_up(record, found)
+        await self.wiring.set_up(record, details)
         if record.network_ids != before:
             await self.records.save()
 
     async def _reconcile(self, container_id: str) -> None:
-        record = self.records.all.get(container_id) or Record(container_id)
-        found = await self._inspect(container_id)
-        status = fields(found, "State").get("Status")
+        record = self.records.all.get(container_id) or ContainerRecord(container_id)
+        details = await self._inspect(container_id)
+        status = fields(details, "State").get("Status")
         if self._client.is_podman and status in ("created", "initialized"):
             return  # a client may have attached to it, and be about to start it
-        if found is not None and status in RUNNING:
+        if details is not None and status in RUNNING:
             if self._node() is not None:
-                await self._set_up_networks(record, found)
-        elif found is not None and _restart_failed_without_holder(record, found):
-            await self._set_up_networks(record, found)
+                await self._set_up_networks(record, details)
+        elif details is not None and _restart_failed_without_holder(record, details):
+            await self._set_up_networks(record, details)
             await self._client.ask("POST", f"/containers/{container_id}/start")
         else:
-            await self.wiring.tear_down(record, is_removed=found is None)
-        is_over = found is None or not (record.holder or record.endpoints)
+            await self.wiring.tear_down(record, is_removed=details is None)
+        is_over = details is None or not (record.holder or record.endpoints)
         if is_over and self.records.all.pop(container_id, None) is not None:
             await self.records.save()
 
 
-def _restart_failed_without_holder(record: Record, found: Mapping[str, Any]) -> bool:
+def _restart_failed_without_holder(record: ContainerRecord, details: Mapping[str, Any]) -> bool:
     """Return whether a restarted engine has failed to apply the container's restart policy, because
     the holder was not running."""
-    error = str(fields(found, "State").get("Error") or "").replace("-running", " running")
-    policy = fields(found, "HostConfig", "RestartPolicy").get("Name")
+    error = str(fields(details, "State").get("Error") or "").replace("-running", " running")
+    policy = fields(details, "HostConfig", "RestartPolicy").get("Name")
     is_about_holder = record.holder in error or "non running container" in error
     return bool(record.holder) and is_about_holder and policy not in (None, "", "no")
 
 
 def _validate_endpoint(settings: Any) -> dict[str, Any]:
     """Return a client's ``EndpointSettings``, which the engine may never see and check."""
-    found = dict(fields(settings))
-    aliases, ipam = found.get("Aliases") or [], found.get("IPAMConfig") or {}
-    if not isinstance(aliases, list) or not all(isinstance(one, str) for one in aliases):
+    details = dict(fields(settings))
+    aliases, ipam = details.get("Aliases") or [], details.get("IPAMConfig") or {}
+    if not isinstance(aliases, list) or not all(isinstance(alias, str) for alias in aliases):
         raise Refused(400, "invalid endpoint settings: Aliases must be a list of strings")
     keys = ("IPv4Address", "IPv6Address")
     if not isinstance(ipam, dict) or not all(isinstance(ipam.get(k) or "", str) for k in keys):
         raise Refused(400, "invalid endpoint settings: IPAMConfig must have addresses as strings")
-    return found
+    return details
 
 
 def _ignored_setting_warnings(network: str, settings: Mapping[str, Any]) -> list[str]:

@@ -19,7 +19,7 @@ import trio
 from pyswarm.agent.context import own_addresses
 from pyswarm.docker.api.errors import Refused, status_and_text
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
-from pyswarm.docker.server.combined.records import Record
+from pyswarm.docker.server.combined.records import ContainerRecord
 from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.executors.container import networks as local_networks
 from pyswarm.executors.container.mutations import delete
@@ -63,10 +63,11 @@ class Wiring:
             return None
         manager = node.machine.manager
         known = list(manager.store.networks() if manager else node.machine.agent.networks)
-        known = [one for one in known if PREDEFINED_LABEL not in one.spec.labels]
-        named = [one for one in known if one.spec.name == reference]
+        known = [network for network in known if PREDEFINED_LABEL not in network.spec.labels]
+        named = [network for network in known if network.spec.name == reference]
         return next(
-            iter(named or [one for one in known if _matches_reference(one, reference)]), None
+            iter(named or [network for network in known if _matches_reference(network, reference)]),
+            None,
         )
 
     async def resolve(self, reference: str) -> tuple[str, bool]:
@@ -80,42 +81,50 @@ class Wiring:
                 await local_networks.ensure_network(self._client, network)
             return network.spec.name, False
         with suppress(NoSuchObject):
-            found = await self._client.ask("GET", f"/networks/{quote(reference, safe='')}")
-            name = str(fields(found).get("Name"))
+            details = await self._client.ask("GET", f"/networks/{quote(reference, safe='')}")
+            name = str(fields(details).get("Name"))
             if name == reference or (network is None and len(reference) >= ID_PREFIX_MIN):
                 return name, False
         return reference if network is None else network.spec.name, self._node() is not None
 
     # -- up
 
-    async def set_up(self, record: Record, found: Mapping[str, Any]) -> None:
-        """Give networks to the container that the engine describes as ``found``. One without a
+    async def set_up(self, record: ContainerRecord, details: Mapping[str, Any]) -> None:
+        """Give networks to the container that the engine describes as ``details``. One without a
         holder gets its interfaces only once it runs."""
         overlays: dict[str, Mapping[str, Any]] = {}
         others: dict[str, Mapping[str, Any]] = {}
         for reference, settings in record.endpoints.items():
             name, is_overlay = await self.resolve(reference) if record.holder else (reference, True)
             (overlays if is_overlay else others)[name] = settings
-        names = str(found["Name"]).lstrip("/"), record.config.get("Hostname") or ""
+        names = str(details["Name"]).lstrip("/"), record.config.get("Hostname") or ""
         networks = await self._attach(record.id, overlays, names)
-        owner = found
+        owner = details
         if record.holder:
-            endpoints = {name: _with_names(name, one, found) for name, one in others.items()}
-            if not others and not all(one.spec.internal for one in networks):
+            endpoints = {
+                name: _with_names(name, endpoint, details) for name, endpoint in others.items()
+            }
+            if not others and not all(network.spec.internal for network in networks):
                 endpoints[GATEWAY] = {}
-            owner = await self._run_holder(record, found, endpoints)
+            owner = await self._run_holder(record, details, endpoints)
         if (node := self._node()) is None or not fields(owner, "State").get("Pid"):
             return
-        ids = {name: one["NetworkID"] for name, one in _endpoints(owner).items() if name in others}
-        record.network_ids = ids | {one.spec.name: one.id for one in networks}
+        ids = {
+            name: endpoint["NetworkID"]
+            for name, endpoint in _endpoints(owner).items()
+            if name in others
+        }
+        record.network_ids = ids | {network.spec.name: network.id for network in networks}
         is_internal = bool(record.holder) and not others
         with network_namespace(owner) as namespace:
             resolv_conf = read_network_file(owner, "ResolvConfPath")
             await node.attachments.connect(
                 record.id, namespace, resolv_conf, has_other_networks=not is_internal
             )
-        addresses = [one for task in node.attachments.of(record.id) for one in own_addresses(task)]
-        _write_hosts(owner, fields(found, "Config"), addresses)
+        addresses = [
+            address for task in node.attachments.of(record.id) for address in own_addresses(task)
+        ]
+        _write_hosts(owner, fields(details, "Config"), addresses)
 
     async def _attach(
         self, container_id: str, overlays: local_networks.Endpoints, names: Sequence[str]
@@ -147,7 +156,10 @@ class Wiring:
         raise Refused(500, NO_ADDRESSES)
 
     async def _run_holder(
-        self, record: Record, found: Mapping[str, Any], endpoints: local_networks.Endpoints
+        self,
+        record: ContainerRecord,
+        details: Mapping[str, Any],
+        endpoints: local_networks.Endpoints,
     ) -> Mapping[str, Any]:
         """Run the holder on exactly these networks of the engine, and return its description."""
         path = f"/containers/{record.holder}/json"
@@ -156,10 +168,10 @@ class Wiring:
         except NoSuchObject:
             holder = None
         if not fields(holder, "State").get("Running"):
-            if fields(found, "State").get("Pid"):
+            if fields(details, "State").get("Pid"):
                 return {}  # a new holder would have another namespace than the container
             if holder is None:
-                await self.create_holder(record, fields(found, "Config"), endpoints)
+                await self.create_holder(record, fields(details, "Config"), endpoints)
             else:
                 await self._provide_gateway(_endpoints(holder))
             holder = await self._holders.start(record.holder)
@@ -167,7 +179,7 @@ class Wiring:
         if has.keys() == endpoints.keys():
             return fields(holder)
         await self._provide_gateway(endpoints)
-        missing = {name: one for name, one in endpoints.items() if name not in has}
+        missing = {name: endpoint for name, endpoint in endpoints.items() if name not in has}
         await local_networks.connect(self._client, record.holder, missing)
         for name in [name for name in has if name not in endpoints]:
             body = {"Container": record.holder}
@@ -175,7 +187,10 @@ class Wiring:
         return fields(await self._client.ask("GET", path))
 
     async def create_holder(
-        self, record: Record, config: Mapping[str, Any], endpoints: local_networks.Endpoints
+        self,
+        record: ContainerRecord,
+        config: Mapping[str, Any],
+        endpoints: local_networks.Endpoints,
     ) -> None:
         """Create the holder of a container with this ``Config``."""
         await self._provide_gateway(endpoints)
@@ -202,7 +217,7 @@ class Wiring:
 
     # -- down
 
-    async def tear_down(self, record: Record, *, is_removed: bool) -> None:
+    async def tear_down(self, record: ContainerRecord, *, is_removed: bool) -> None:
         """Release the ports and addresses of a container that does not run."""
         if (node := self._node()) is not None:
             await node.attachments.disconnect(record.id)
@@ -215,8 +230,8 @@ class Wiring:
         self._requested.pop(record.id, None)
 
 
-def _endpoints(found: Mapping[str, Any] | None) -> Mapping[str, Any]:
-    return fields(found, "NetworkSettings", "Networks")
+def _endpoints(details: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    return fields(details, "NetworkSettings", "Networks")
 
 
 def _matches_reference(network: Network, reference: str) -> bool:
@@ -228,11 +243,15 @@ def _attached_networks(
     node: RunningNode, container_id: str, references: Iterable[str]
 ) -> Sequence[Network] | None:
     """Return the networks that a container is attached to; None unless they are exactly these."""
-    ids = [one.network_id for task in node.attachments.of(container_id) for one in task.networks]
-    networks = [one for one in node.machine.agent.networks if one.id in ids]
+    ids = [
+        network.network_id
+        for task in node.attachments.of(container_id)
+        for network in task.networks
+    ]
+    networks = [network for network in node.machine.agent.networks if network.id in ids]
     meant = [
-        next((one.id for one in networks if one.spec.name == reference), None)
-        or next((one.id for one in networks if one.id.startswith(reference)), None)
+        next((network.id for network in networks if network.spec.name == reference), None)
+        or next((network.id for network in networks if network.id.startswith(reference)), None)
         for reference in references
     ]
     return networks if set(meant) == set(ids) else None
@@ -241,18 +260,20 @@ def _attached_networks(
 def _config(
     network: str, settings: Mapping[str, Any], names: Sequence[str]
 ) -> NetworkAttachmentConfig:
-    aliases = dict.fromkeys([one for one in (*names, *items(settings.get("Aliases"))) if one])
+    aliases = dict.fromkeys([alias for alias in (*names, *items(settings.get("Aliases"))) if alias])
     fixed = [fields(settings, "IPAMConfig").get(key) for key in ("IPv4Address", "IPv6Address")]
-    return NetworkAttachmentConfig(network, tuple(aliases), tuple([one for one in fixed if one]))
+    return NetworkAttachmentConfig(
+        network, tuple(aliases), tuple([address for address in fixed if address])
+    )
 
 
 def _with_names(
-    network: str, settings: Mapping[str, Any], found: Mapping[str, Any]
+    network: str, settings: Mapping[str, Any], details: Mapping[str, Any]
 ) -> Mapping[str, Any]:
     """Return a holder's endpoint on an engine's network, where it has its container's names."""
     if network == "bridge":
         return settings  # the default network has no names
-    names = str(found["Name"]).lstrip("/"), str(found["Id"])[:SHORT_ID]
+    names = str(details["Name"]).lstrip("/"), str(details["Id"])[:SHORT_ID]
     return {**settings, "Aliases": [*items(settings.get("Aliases")), *names]}
 
 
@@ -270,7 +291,7 @@ def _write_hosts(
     owner: Mapping[str, Any], config: Mapping[str, Any], addresses: Sequence[str]
 ) -> None:
     """Make the container's host name resolve to its overlay addresses, and not to the gateway's."""
-    if any(one.get("Destination") == "/etc/hosts" for one in items(owner.get("Mounts"))):
+    if any(mount.get("Destination") == "/etc/hosts" for mount in items(owner.get("Mounts"))):
         return  # the file is the user's
     text = read_network_file(owner, "HostsPath")
     hidden = fields(owner, "NetworkSettings", "Networks", GATEWAY).get("IPAddress")

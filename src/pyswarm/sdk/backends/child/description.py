@@ -32,7 +32,7 @@ _IN_PROCESS_ONLY = {
 
 
 @attrs.frozen(kw_only=True)
-class Launch:
+class NodeLaunch:
     """What a new process needs to know. It may contain secrets."""
 
     constructor: str
@@ -58,7 +58,7 @@ def pack(arguments: Mapping[str, Any]) -> tuple[dict[str, bytes], list[str]]:
     Raises ``InvalidArgument`` for an argument that another process could not rebuild.
     """
     packed = {}
-    path = [os.path.abspath(one) for one in sys.path if isinstance(one, str | os.PathLike)]
+    path = [os.path.abspath(path) for path in sys.path if isinstance(path, str | os.PathLike)]
     for name, value in arguments.items():
         try:
             _Pickler(data := io.BytesIO(), path).dump(value)

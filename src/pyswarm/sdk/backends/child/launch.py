@@ -17,7 +17,7 @@ import trio
 from pyswarm.control.meeting import LOCK
 from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil import fork
-from pyswarm.sdk.backends.child.description import Launch
+from pyswarm.sdk.backends.child.description import NodeLaunch
 from pyswarm.sdk.backends.child.methods import OUTPUT
 
 MODULE = "pyswarm.daemon.child"
@@ -77,7 +77,7 @@ class ChildProcess:
                 raise
         return cls(process, ours, directory / OUTPUT)
 
-    async def send(self, module_path: list[str], launch: Launch) -> None:
+    async def send(self, module_path: list[str], launch: NodeLaunch) -> None:
         """Tell the process where to find modules, and what to run."""
         with suppress(trio.BrokenResourceError):  # it has died, which `has_exited` shows
             await self._stdin.send_all(pickle.dumps(module_path) + pickle.dumps(launch))

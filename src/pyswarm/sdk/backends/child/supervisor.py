@@ -32,14 +32,14 @@ from pyswarm.errors import (
     decode_error,
 )
 from pyswarm.ioutil.clock import simulated_clock
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.loops import AsyncioLoop, is_unattended, user_loop
 from pyswarm.ioutil.observe import SafeObserver, log_event, logger
 from pyswarm.ioutil.paths import checked_path, make_directory
 from pyswarm.ioutil.temporary import TemporaryDirectory
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk.backends import support
-from pyswarm.sdk.backends.child.description import Launch, pack
+from pyswarm.sdk.backends.child.description import NodeLaunch, pack
 from pyswarm.sdk.backends.child.launch import ChildProcess, ends_container, server_pid
 from pyswarm.sdk.backends.child.methods import SOCKET, ProcessMethods, Report, Updates
 from pyswarm.sdk.backends.protocols import Operation, Target
@@ -91,7 +91,7 @@ class ProcessSupervisor:
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         packed, self._module_path = pack(given)
         self._describe = partial(
-            Launch,
+            NodeLaunch,
             constructor=constructor,
             arguments=packed,
             has_observer=observer is not None,
@@ -120,9 +120,9 @@ class ProcessSupervisor:
         with ExitStack() as stack:
             self._directory = self._open_directory(stack)
             path = stack.enter_context(meeting.socket_path(self._directory))
-            async with beside(partial(self._supervise, supervising, path)):
+            async with run_alongside(partial(self._supervise, supervising, path)):
                 try:
-                    async with beside(partial(self._keep_connected, path)):
+                    async with run_alongside(partial(self._keep_connected, path)):
                         await self._connection.established.wait()
                         yield ChildBackend(self._connection, self._refresh)
                 finally:
@@ -238,7 +238,7 @@ class ProcessSupervisor:
         log_event(self._name, "process.ended", "warning", fields)
         return True
 
-    def _launch(self) -> Launch:
+    def _launch(self) -> NodeLaunch:
         return self._describe(
             directory=str(self._directory),
             is_temporary=self._shared_directory is None,
@@ -259,7 +259,7 @@ class ProcessSupervisor:
             with closing(connection), suppress(Unavailable):
                 await connection.run_at(path)
 
-        async with beside(run), trio.open_nursery() as nursery:
+        async with run_alongside(run), trio.open_nursery() as nursery:
             nursery.start_soon(self._receive_updates, methods, connection)
             with suppress(Unavailable):
                 failure = await methods._attach(self._id, self._server_pid)

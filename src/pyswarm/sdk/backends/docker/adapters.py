@@ -67,7 +67,7 @@ class EngineImageResolver:
             warning = f"{UNPINNED.format(image)} ({problem})"
             raise Unavailable(str(problem), details={WARNING: warning}) from None
         found = document["Descriptor"]
-        platforms = [_platform(one) for one in document.get("Platforms") or ()]
+        platforms = [_platform(platform) for platform in document.get("Platforms") or ()]
         media_type, size = found.get("mediaType", ""), found.get("size", 0)
         return ResolvedImage(found["digest"], tuple(platforms), media_type, size)
 

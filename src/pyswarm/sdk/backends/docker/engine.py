@@ -20,7 +20,7 @@ from pyswarm.docker.api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
-from pyswarm.ioutil.collector import not_collecting
+from pyswarm.ioutil.collector import gc_paused
 from pyswarm.ioutil.outcomes import doubted
 from pyswarm.model.strings import trimmed
 
@@ -117,12 +117,12 @@ class SwarmEngine:
             except NotFound:  # it was removed, and some of its tasks may still be there
                 field = "ServiceID" if part.by == "service" else "NodeID"
                 return [
-                    one for one in await self.ask("GET", "/tasks") if one.get(field) == part.key
+                    task for task in await self.ask("GET", "/tasks") if task.get(field) == part.key
                 ]
         found = await self.ask("GET", f"/{part.kind}s")
         if part.kind == "network":
-            wanted = [one for one in found or () if one.get("Scope") == "swarm"]
-            return [one for one in wanted if part.by != "id" or one["Id"] == part.key]
+            wanted = [task for task in found or () if task.get("Scope") == "swarm"]
+            return [other for other in wanted if part.by != "id" or other["Id"] == part.key]
         return found or []
 
     async def send(self, call: Call) -> Any:
@@ -154,7 +154,7 @@ class SwarmEngine:
                         text = await reply.read(ANSWER_BYTES_MAX)
                 except EngineRefusal as problem:
                     raise error_from_response(problem.status, problem.message) from None
-                with not_collecting():
+                with gc_paused():
                     return json.loads(text) if text.strip() else None
             error = await self._timeout_error()
             raise error if method == "GET" else doubted(error)

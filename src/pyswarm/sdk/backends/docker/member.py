@@ -43,7 +43,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.collector import not_collecting
+from pyswarm.ioutil.collector import gc_paused
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
@@ -158,14 +158,14 @@ class DockerMember(StoreBackend):
         node = self.own_node
         managers = tuple(
             ManagerState(
-                node_id=one.id,
-                hostname=one.hostname,
-                addr=one.manager.addr,
-                is_leader=bool(self._manager_status(one.id).get("Leader")),
-                reachability=self._manager_status(one.id).get("Reachability", "unknown"),
+                node_id=node.id,
+                hostname=node.hostname,
+                addr=node.manager.addr,
+                is_leader=bool(self._manager_status(node.id).get("Leader")),
+                reachability=self._manager_status(node.id).get("Reachability", "unknown"),
             )
-            for one in store.nodes()
-            if one.manager is not None
+            for node in store.nodes()
+            if node.manager is not None
         )
         return Status(
             node_id=self.node_id,
@@ -174,7 +174,7 @@ class DockerMember(StoreBackend):
             addr=self.addr,
             role=Role.MANAGER,
             is_leader=self.is_leader,
-            leader_id=next((one.node_id for one in managers if one.is_leader), ""),
+            leader_id=next((manager.node_id for manager in managers if manager.is_leader), ""),
             has_session=info.get("LocalNodeState") == "active",
             reason=info.get("Error", ""),
             term=0,
@@ -227,7 +227,7 @@ class DockerMember(StoreBackend):
             self.mirror.give_up(asked)
             raise
         known = {**self.mirror.unread}
-        with not_collecting():
+        with gc_paused():
             self.mirror.take(answers, self.now(), asked)
         for what, reason in self.mirror.unread.items() - known.items():
             log_event("docker", "object.unread", "warning", {"object": what, "reason": reason})
@@ -457,7 +457,7 @@ class DockerMember(StoreBackend):
 
 
 def _counts(objects: Iterable[Any]) -> dict[str, int]:
-    return Counter(str(one.state) for one in objects)
+    return Counter(str(obj.state) for obj in objects)
 
 
 def _read_everything(store: Store) -> Store:
@@ -472,9 +472,9 @@ def _is_premature(outcome: Any) -> bool:
     outcomes = outcome if isinstance(outcome, tuple) else (outcome,)
     return any(
         explanation.ranking
-        for one in outcomes
-        if isinstance(one, Blocked)
-        for explanation in one.explanations
+        for outcome in outcomes
+        if isinstance(outcome, Blocked)
+        for explanation in outcome.explanations
     )
 
 
@@ -484,7 +484,9 @@ def check_is_manager(info: Mapping[str, Any], address: object) -> None:
     if state == "active" and info.get("ControlAvailable"):
         return
     if state == "active":
-        managers = ", ".join(one.get("Addr", "") for one in info.get("RemoteManagers") or ())
+        managers = ", ".join(
+            manager.get("Addr", "") for manager in info.get("RemoteManagers") or ()
+        )
         raise FailedPrecondition(
             f"the engine at {address} is a worker of its swarm, and only managers can be queried",
             hint=f"its managers: {managers}" if managers else "connect to a manager",

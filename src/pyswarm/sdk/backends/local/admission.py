@@ -35,7 +35,7 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
         replaced = predecessors(
             store, Request("admission", promotion), manager.replica, leader.machine.config
         )
-        is_missing = sum(one.should_be_manager for one in store.nodes()) < admission.managers
+        is_missing = sum(node.should_be_manager for node in store.nodes()) < admission.managers
         if can_be_spare or replaced or is_missing:
             node = await leader.request(promotion)
     await remove_earlier_identities(leader, node)
@@ -44,7 +44,7 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
 
 async def remove_earlier_identities(manager: RunningNode, node: Node) -> None:
     """Remove the worker nodes that were earlier identities of ``node``, before it lost its disk."""
-    for former in [one for one in manager.store.nodes() if _is_earlier_identity(one, node)]:
+    for former in [other for other in manager.store.nodes() if _is_earlier_identity(other, node)]:
         await manager.request(RemoveNode(former.id, True))
 
 

@@ -111,7 +111,7 @@ class ClientServer:
         return self._can_serve() and not lacks_leader(self._member.node.machine)
 
     def _describe(self) -> Description:
-        managers = [one.addr for one in self._member.node.machine.managers]
+        managers = [manager.addr for manager in self._member.node.machine.managers]
         return Description(self._member.swarm_id, self._has_leader(), managers)
 
     # -- for the control server

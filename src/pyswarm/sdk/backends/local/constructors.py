@@ -16,7 +16,7 @@ from pyswarm.runtime.bootstrap import Prepare, Settings
 from pyswarm.runtime.recovery import resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.authority import Pem, parse_root
-from pyswarm.sdk.backends.local.forming import Replica
+from pyswarm.sdk.backends.local.forming import ReplicaStartup
 from pyswarm.sdk.backends.local.startup import Wait, at_once, until_joined, until_ready
 from pyswarm.sdk.node_options import OPTIONS
 
@@ -25,7 +25,7 @@ MAY_BE_IN_MEMORY = ("init", "join", "form")
 
 
 @attrs.frozen
-class Plan:
+class StartPlan:
     """How to start a node: prepare it, run it, and wait for what the caller's block needs."""
 
     settings: Settings
@@ -38,12 +38,12 @@ class Plan:
         return self.first
 
 
-def plan(constructor: str, arguments: Mapping[str, Any]) -> Plan:
+def plan(constructor: str, arguments: Mapping[str, Any]) -> StartPlan:
     """Return the plan for a call of ``Cluster.<constructor>``."""
     return _CONSTRUCTORS[constructor](**arguments)
 
 
-def restart(constructor: str, arguments: Mapping[str, Any], unlock_key: str | None) -> Plan:
+def restart(constructor: str, arguments: Mapping[str, Any], unlock_key: str | None) -> StartPlan:
     """Return the plan that starts again the node which such a call has started before."""
     if constructor in ("init", "join", "open"):
         options = {key: arguments[key] for key in OPTIONS if key in arguments}
@@ -59,7 +59,7 @@ def _init(
     root_cert: Pem | None,
     root_key: Pem | None,
     **options: Any,
-) -> Plan:
+) -> StartPlan:
     settings = bootstrap.settings(options)
     swarm = bootstrap.new_swarm(
         default_addr_pools=default_addr_pools,
@@ -67,20 +67,20 @@ def _init(
         autolock=autolock,
         root_ca=parse_root(root_cert, root_key, settings.network),
     )
-    return Plan(settings, (bootstrap.init_swarm(settings, swarm), until_ready))
+    return StartPlan(settings, (bootstrap.init_swarm(settings, swarm), until_ready))
 
 
-def _join(*, remote_addrs: str | Sequence[str], token: str, **options: Any) -> Plan:
+def _join(*, remote_addrs: str | Sequence[str], token: str, **options: Any) -> StartPlan:
     settings = bootstrap.settings(options)
     remotes = bootstrap.remotes(remote_addrs, options)
     prepare = bootstrap.join(settings, remotes, bootstrap.checked_token(token))
-    return Plan(settings, (prepare, until_joined))
+    return StartPlan(settings, (prepare, until_joined))
 
 
-def _open(*, unlock_key: str | None, force_new_cluster: bool = False, **options: Any) -> Plan:
+def _open(*, unlock_key: str | None, force_new_cluster: bool = False, **options: Any) -> StartPlan:
     settings = bootstrap.settings(options)
     prepare = bootstrap.reopen(settings, resuming(unlock_key, force_new_cluster))
-    return Plan(settings, (prepare, at_once))
+    return StartPlan(settings, (prepare, at_once))
 
 
 def _open_or_init(
@@ -90,13 +90,13 @@ def _open_or_init(
     autolock: bool,
     unlock_key: str | None,
     **options: Any,
-) -> Plan:
+) -> StartPlan:
     settings = bootstrap.settings(options)
     swarm = bootstrap.new_swarm(
         default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
     )
     prepare = bootstrap.reopen_or_found(settings, swarm, resuming(unlock_key))
-    return Plan(settings, (prepare, at_once))
+    return StartPlan(settings, (prepare, at_once))
 
 
 def _form(
@@ -111,18 +111,18 @@ def _form(
     subnet_size: int,
     unlock_key: str | None,
     **options: Any,
-) -> Plan:
+) -> StartPlan:
     settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
     how = resuming(unlock_key)
-    replica = Replica(
+    replica = ReplicaStartup(
         settings, swarm, how, peers, secret, managers, timeout, elastic, bootstrap_expect
     )
     later = replica.without_timeout()
-    return Plan(replica.settings, (replica.prepare, replica.wait), (later.prepare, later.wait))
+    return StartPlan(replica.settings, (replica.prepare, replica.wait), (later.prepare, later.wait))
 
 
-_CONSTRUCTORS: Mapping[str, Callable[..., Plan]] = {
+_CONSTRUCTORS: Mapping[str, Callable[..., StartPlan]] = {
     "init": _init,
     "join": _join,
     "open": _open,

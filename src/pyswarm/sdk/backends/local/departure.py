@@ -81,14 +81,16 @@ def _count_managers(node: RunningNode) -> tuple[int, int] | None:
     manager = node.machine.manager
     if manager is None or manager.leader is None:
         return None
-    heard = {one.id: one.reachability for one in manager.replica.status().followers}
+    reachability = {
+        follower.id: follower.reachability for follower in manager.replica.status().followers
+    }
     reachable = lost = 0
-    for one in manager.store.nodes():
-        if one.manager is None or not one.manager.is_voter:
+    for other in manager.store.nodes():
+        if other.manager is None or not other.manager.is_voter:
             continue
-        is_lost = one.state is NodeState.DOWN
-        if one.manager.member_id in heard and node.machine.is_leader:
-            is_lost = heard[one.manager.member_id] is Reachability.UNREACHABLE
+        is_lost = other.state is NodeState.DOWN
+        if other.manager.member_id in reachability and node.machine.is_leader:
+            is_lost = reachability[other.manager.member_id] is Reachability.UNREACHABLE
         reachable, lost = reachable + (not is_lost), lost + is_lost
     return reachable, lost
 

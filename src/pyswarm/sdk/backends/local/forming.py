@@ -32,7 +32,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.errorgroups import beside, plain_errors
+from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import SafeObserver, log_event
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
@@ -82,7 +82,7 @@ entered. A deployment platform takes that as the signal that it may stop the nex
 TEMPORARY_EXPIRY_S = 24 * 3600.0  # callers do not verify the temporary certificate
 
 
-class Replica:
+class ReplicaStartup:
     """The steps by which ``Cluster.form`` starts a node: :meth:`prepare`, then :meth:`wait`."""
 
     def __init__(
@@ -121,7 +121,7 @@ class Replica:
         self._member: Member | None = None
         self._admitting = trio.Lock()
 
-    def without_timeout(self) -> Replica:
+    def without_timeout(self) -> ReplicaStartup:
         """Return a copy that waits for its peers for as long as it takes."""
         unlimited = copy.copy(self)
         unlimited._timeout = math.inf
@@ -152,7 +152,7 @@ class Replica:
         member.nursery.start_soon(ClientServer(member, self._peers.keys).run)
         member.node.driver.post(peers_found(self._own_state, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
-            async with beside(partial(self._report_delay, member)):
+            async with run_alongside(partial(self._report_delay, member)):
                 await self._wait_for_role(member)
                 while _is_forming(member):
                     await _poll(member)
@@ -216,8 +216,8 @@ class Replica:
         if (foreign := check_member(own, survey)) is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
         self._first_survey = survey
-        members = [one for one in states_of(survey).values() if one.swarm_id == own.swarm_id]
-        if any(one.has_removed_caller for one in members):
+        members = [state for state in states_of(survey).values() if state.swarm_id == own.swarm_id]
+        if any(member.has_removed_caller for member in members):
             return None
         moved = None if own.addr else self._moved_addr(disk, record, addrs)
         self._set_listed(self._is_listed(own.addr or moved or record.addr, addrs))
@@ -227,7 +227,7 @@ class Replica:
         """Return the address of a node that listens on all addresses, if its former one is gone."""
         former = addresses.split(record.addr)
         keeps_port = self.settings.listen_addr is None or former.port == self._listen.port
-        if keeps_port and addresses.is_here(record.addr):
+        if keeps_port and addresses.is_local_address(record.addr):
             return None
         if (own := self._own_addr(listed)) is not None:
             return own
@@ -235,7 +235,7 @@ class Replica:
             return record.addr  # this host never had that address, so it is behind a NAT
         host = self._peers.own_host(listed)  # DNS may not list the new address yet
         host = host or addresses.split(addresses.moved_address(record.addr)).host
-        return str(addresses.Address(host, self._listen.port))
+        return str(addresses.HostPort(host, self._listen.port))
 
     def _own_addr(self, listed: Sequence[str]) -> str | None:
         """Return the listed address at which this replica listens, if there is exactly one."""
@@ -322,7 +322,7 @@ class Replica:
         """
         addrs, unresolved = await self._peers.resolve()
         machine = member.node.machine
-        managers = [one.addr for one in machine.managers]
+        managers = [manager.addr for manager in machine.managers]
         all_answers = await self._peers.survey([*addrs, *managers], member.node_id)
         if lacks_leader(machine):
             member.node.driver.post(peers_found(self._own_state, all_answers))
@@ -394,7 +394,9 @@ class Replica:
         self._awaits_promotion = True
         peers, all_answers = await self._survey(member)
         check_member(self._own_state, peers)
-        leader = next((addr for addr, one in states_of(all_answers).items() if one.is_leader), None)
+        leader = next(
+            (addr for addr, state in states_of(all_answers).items() if state.is_leader), None
+        )
         if leader is None:
             self._note_waiting(
                 unanswered_peers_error(all_answers) or PeerUnreachable("waiting for a leader")
@@ -443,7 +445,7 @@ class Replica:
 
 
 def _find_run(survey: Survey, run: str) -> str | None:
-    return next((addr for addr, one in states_of(survey).items() if one.run == run), None)
+    return next((addr for addr, state in states_of(survey).items() if state.run == run), None)
 
 
 def _checked_policy(

@@ -71,7 +71,9 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     raft = manager.replica.status()
     seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
     if manager.replica.role is RaftRole.LEADER:
-        answering = [one.id for one in raft.followers if one.heard_ticks_ago is not None]
+        answering = [
+            follower.id for follower in raft.followers if follower.heard_ticks_ago is not None
+        ]
         # Raft's status reports reachability only for voters.
         for id in manager.replica.active_members():
             if id == raft.id or id in answering:
@@ -84,11 +86,15 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
             for id in raft.configuration.voters
         }
     found = []
-    for one in store.nodes():
-        if one.manager is not None:
-            state = seen.get(one.manager.member_id, "unknown")
-            addr, is_leader, is_voter = one.manager.addr, one.id == leader_id, one.manager.is_voter
-            found.append(ManagerState(one.id, one.hostname, addr, is_leader, state, is_voter))
+    for other in store.nodes():
+        if other.manager is not None:
+            state = seen.get(other.manager.member_id, "unknown")
+            addr, is_leader, is_voter = (
+                other.manager.addr,
+                other.id == leader_id,
+                other.manager.is_voter,
+            )
+            found.append(ManagerState(other.id, other.hostname, addr, is_leader, state, is_voter))
     return tuple(found)
 
 
@@ -121,19 +127,19 @@ def log_status(node: RunningNode) -> LogStatus | None:
 
 def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
     found = []
-    for one in raft.followers:
-        member = raft.configuration.get(one.id)
+    for follower in raft.followers:
+        member = raft.configuration.get(follower.id)
         if member is None:
             continue
-        place, ago = node_of_member(member), one.heard_ticks_ago
+        place, ago = node_of_member(member), follower.heard_ticks_ago
         found.append(
             Follower(
                 place.node_id,
                 place.addr,
-                one.voter,
-                one.state.name.lower(),
-                one.lag,
-                one.reachability.name.lower(),
+                follower.voter,
+                follower.state.name.lower(),
+                follower.lag,
+                follower.reachability.name.lower(),
                 None if ago is None else ago * tick_s,
             )
         )
