@@ -342,6 +342,13 @@ class CSINode:
     topology: Labels = no_labels
 
 
+OUTAGE_LABEL = "pyswarm.outage"
+"""The label of a node whose executor cannot run tasks at present; its value says why."""
+
+PROBLEM_LABEL = "pyswarm.problem"
+"""The label of a node that runs its tasks, but has a fault that an operator must fix."""
+
+
 @value
 @attrs.frozen(weakref_slot=False)
 class NodeDescription:

@@ -9,8 +9,7 @@ from functools import lru_cache
 
 import attrs
 
-from pyswarm.model.objects import Node, NodeDescription
-from pyswarm.model.session import OUTAGE_LABEL
+from pyswarm.model.objects import OUTAGE_LABEL, Node, NodeDescription
 from pyswarm.model.states import Availability, NodeState
 
 REPLICA_LABEL = "pyswarm.replica"

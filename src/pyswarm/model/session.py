@@ -23,12 +23,6 @@ NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"
 TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key of this run, in Base64."""
 
-OUTAGE_LABEL = "pyswarm.outage"
-"""The label of a node whose executor cannot run tasks at present; its value says why."""
-
-PROBLEM_LABEL = "pyswarm.problem"
-"""The label of a node that runs its tasks, but has a fault that an operator must fix."""
-
 
 @value
 @attrs.frozen(weakref_slot=False)

@@ -25,7 +25,7 @@ from pyswarm.model import (
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.draining import check_drain_order
 from pyswarm.model.formats import format_of
-from pyswarm.model.objects import RevokedCertificate
+from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
 from pyswarm.model.replicas import has_stopped
 from pyswarm.model.requests import (
     JoinNode,
@@ -36,7 +36,6 @@ from pyswarm.model.requests import (
     SetNodeStates,
     UpdateNode,
 )
-from pyswarm.model.session import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.orchestrator.orphan import orphan_tasks

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
 from pyswarm.model.limits import truncated
-from pyswarm.model.session import OUTAGE_LABEL, PROBLEM_LABEL
+from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0

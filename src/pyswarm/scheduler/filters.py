@@ -14,9 +14,9 @@ from operator import attrgetter
 from typing import Protocol, cast
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.objects import OUTAGE_LABEL
 from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import NANO, GenericResource
-from pyswarm.model.session import OUTAGE_LABEL
 from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup

@@ -36,6 +36,16 @@ if TYPE_CHECKING:
     from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import Availability as Availability, Node as Node
     from pyswarm.model.formats import FORMAT as FORMAT
+    from pyswarm.model.requests import (
+        CreateNetwork as CreateNetwork,
+        CreateService as CreateService,
+        RemoveNetwork as RemoveNetwork,
+        RemoveNode as RemoveNode,
+        RemoveService as RemoveService,
+        RemoveTask as RemoveTask,
+        UpdateNode as UpdateNode,
+        UpdateService as UpdateService,
+    )
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.network import (
         Asker as Asker,
@@ -200,6 +210,10 @@ else:
             "pyswarm.ipam": "IpamDriver",
             "pyswarm.model": "Availability Node",
             "pyswarm.model.formats": "FORMAT",
+            "pyswarm.model.requests": """
+                CreateNetwork CreateService RemoveNetwork RemoveNode RemoveService RemoveTask
+                UpdateNode UpdateService
+            """,
             "pyswarm.model.strings": "trimmed",
             "pyswarm.network": "Asker Names NetworksView answer",
             "pyswarm.network.answers": "TASKS",

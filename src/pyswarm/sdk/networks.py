@@ -12,7 +12,6 @@ import attrs
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.exports import exported_by
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
-from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import supports
@@ -52,7 +51,7 @@ class NetworkHandle(Handle[Network], target="network"):
     @writes
     async def remove(self) -> None:
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
-        await self._member.request(RemoveNetwork(self.id))
+        await self._member.request(core.RemoveNetwork(self.id))
 
 
 @exported_by("pyswarm")
@@ -85,7 +84,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
-        network = await self._member.request(CreateNetwork(spec))
+        network = await self._member.request(core.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
             network = await self._with_subnets(network.id, spec.name)
         handle = self._wrap(network)
@@ -108,7 +107,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
             )
         except (FailedPrecondition, DeadlineExceeded):
             with suppress(SwarmError):
-                await self._member.request(RemoveNetwork(network_id))
+                await self._member.request(core.RemoveNetwork(network_id))
             raise
 
 

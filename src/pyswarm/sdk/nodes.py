@@ -25,7 +25,6 @@ from pyswarm.model import (
 )
 from pyswarm.model.draining import DRAIN_ORDER
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
-from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
 from pyswarm.sdk.handles import Collection, Handle
@@ -174,7 +173,7 @@ class NodeHandle(Handle[Node], target="node"):
     async def _update_spec(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
         """Change the fields that ``fields`` returns for the current spec."""
         await self._change(
-            lambda node: UpdateNode(
+            lambda node: core.UpdateNode(
                 node.id, node.version, attrs.evolve(node.spec, **fields(node.spec))
             )
         )
@@ -184,7 +183,7 @@ class NodeHandle(Handle[Node], target="node"):
         """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
         it from then on. Raises ``FailedPrecondition``.
         """
-        await self._member.request(RemoveNode(self.id, force))
+        await self._member.request(core.RemoveNode(self.id, force))
 
     @reads
     async def tasks(

@@ -33,7 +33,6 @@ from pyswarm.model.references import (
     with_networks,
     with_references,
 )
-from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, require, require_node
@@ -101,7 +100,7 @@ class ServiceHandle(Handle[Service], target="service"):
         """
         _check_count(replicas)
 
-        def change(current: Service) -> UpdateService:
+        def change(current: Service) -> core.UpdateService:
             mode = current.spec.mode
             if not isinstance(mode, (Replicated, ReplicatedJob)):
                 raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
@@ -130,7 +129,7 @@ class ServiceHandle(Handle[Service], target="service"):
             return
         changes = with_host_paths(changes)
 
-        async def change(current: Service) -> UpdateService:
+        async def change(current: Service) -> core.UpdateService:
             ids = await network_ids(self._member, changes)
             wanted = changed(current.spec, changes, network_id=lambda name: ids.get(name, name))
             wanted = await resolve_references(self._member, wanted)
@@ -163,7 +162,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
         await self._change(
-            lambda current: UpdateService(current.id, current.version, rollback=True)
+            lambda current: core.UpdateService(current.id, current.version, rollback=True)
         )
 
     @chained
@@ -172,14 +171,16 @@ class ServiceHandle(Handle[Service], target="service"):
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
         """
-        await self._change(lambda current: UpdateService(current.id, current.version, resume=True))
+        await self._change(
+            lambda current: core.UpdateService(current.id, current.version, resume=True)
+        )
 
     @chained
     @writes
     async def force_update(self) -> None:
         """Replace every task by a new one of the same spec, rolling."""
 
-        def change(current: Service) -> UpdateService:
+        def change(current: Service) -> core.UpdateService:
             number = current.spec.task.force_update + 1
             return _update(current, changed(current.spec, {"force_update": number}))
 
@@ -188,7 +189,7 @@ class ServiceHandle(Handle[Service], target="service"):
     @writes
     async def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
-        await self._member.request(RemoveService(self.id))
+        await self._member.request(core.RemoveService(self.id))
 
     @reads
     async def tasks(
@@ -322,7 +323,9 @@ class Services(Collection[ServiceHandle], target="services"):
         check_keywords(options)
         wanted = await resolve_references(self._member, spec_from_arguments(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
-        return self._wrap_with_warnings(await self._member.request(CreateService(wanted)), warnings)
+        return self._wrap_with_warnings(
+            await self._member.request(core.CreateService(wanted)), warnings
+        )
 
     def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
         handle = self._wrap(value)
@@ -365,8 +368,8 @@ class Services(Collection[ServiceHandle], target="services"):
         )
 
 
-def _update(current: Service, spec: ServiceSpec) -> UpdateService:
-    return UpdateService(current.id, current.version, spec)
+def _update(current: Service, spec: ServiceSpec) -> core.UpdateService:
+    return core.UpdateService(current.id, current.version, spec)
 
 
 def _check_count(replicas: int) -> None:

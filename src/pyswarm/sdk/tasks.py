@@ -20,7 +20,6 @@ from pyswarm.model import (
     TaskState,
     TaskStatus,
 )
-from pyswarm.model.requests import RemoveTask
 from pyswarm.sdk import core
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.last_lines import with_last_lines
@@ -111,7 +110,7 @@ class TaskHandle(Handle[Task], target="task"):
     @writes
     async def remove(self) -> None:
         """Remove the task at once, whatever its state."""
-        await self._member.request(RemoveTask(self.id))
+        await self._member.request(core.RemoveTask(self.id))
 
 
 @exported_by("pyswarm")

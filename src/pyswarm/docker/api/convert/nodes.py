@@ -19,13 +19,8 @@ from pyswarm.docker.api.convert.tasks import show_platform, show_resources
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
-from pyswarm.model.session import (
-    NO_OVERLAY_LABEL,
-    OUTAGE_LABEL,
-    OVERLAY_LABEL,
-    PROBLEM_LABEL,
-    TUNNEL_LABEL,
-)
+from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
+from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL
 
 E = TypeVar("E", bound=Enum)
 
