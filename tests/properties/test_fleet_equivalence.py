@@ -201,13 +201,11 @@ def check_tight(seed, length):
 
 
 @pytest.mark.seeds("seed", range(4))
-@pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
 def test_tight_fleet_results_hold_in_a_swarm_with_slow_stops(seed):
     check_tight(seed, 3)
 
 
 @pytest.mark.long
 @pytest.mark.seeds("seed", range(4, 20))
-@pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
 def test_tight_fleet_results_hold_in_long_histories(seed):
     check_tight(seed, 5)

@@ -84,6 +84,9 @@ class ConstrainedService:
     def avoided_by(self, node: Node, tasks: Iterable[Task]) -> ConstrainedService | None:
         """Return a service with a task on ``node`` whose constraints exclude this one."""
         listed = list(tasks)
+        # A stopping task may break a constraint already. That is no reason to admit another one,
+        # which would be preempted in turn if the constraint is that of a reservation.
+        staying = [task for task in listed if task.desired_state <= TaskState.COMPLETE]
         asked: dict[ConstrainedService, None] = {}
         for task in listed:
             if task.service_id == self.service_id or not on_neighbours(
@@ -94,7 +97,7 @@ class ConstrainedService:
             if other in asked:
                 continue
             asked[other] = None
-            before, after = other.sees(listed), other.sees(listed, self)
+            before, after = other.sees(staying), other.sees(staying, self)
             for one in on_neighbours(other.constraints):
                 if one.matches(node, before) and not one.matches(node, after):
                     return other

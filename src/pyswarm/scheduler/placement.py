@@ -188,6 +188,11 @@ class GroupPlacement(Rankings):
         """Whether a plug-in has told apart the tasks of one service."""
         return Scope.TASK in (self._filter_reads.scope, self._strategy_reads.scope)
 
+    @property
+    def filters_read_tasks(self) -> bool:
+        """Whether the answer of a custom filter has depended on any task."""
+        return self._filter_reads.scope is not Scope.NODE
+
     def _follow_reads(self) -> bool:
         """Adapt to what the plug-ins have read; return whether the groups were formed again."""
         by_task = self.reads_tasks

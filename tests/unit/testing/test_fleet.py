@@ -156,7 +156,7 @@ def test_shortcuts_agree_with_trying_every_loss(seed):
             fleet.assert_survives(count=2)
     else:
         fleet.assert_survives(count=2)
-    weakest = fleet.weakest_point("a")
+    weakest = fleet.ignoring_timing().weakest_point("a")
     assert "a" in fleet.lose(*weakest).missing
     assert not [lost for lost in losses if "a" in missing[lost] and len(lost) < len(weakest)]
 

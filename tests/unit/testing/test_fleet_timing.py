@@ -7,6 +7,7 @@ import trio
 
 from pyswarm import InvalidArgument, LocalSwarm, service_spec
 from pyswarm.testing import placement as p
+from pyswarm.testing.placement import timing
 
 
 def after_a_slow_removal():
@@ -45,6 +46,73 @@ def test_nodes_that_fail_together_are_noticed_in_any_order():
     with pytest.raises(AssertionError, match=r"(?s)large lacks 1.*if b is found to be down"):
         fleet.assert_survives(any_of="zone")
     fleet.assert_survives(any_of="zone", services="small")
+    fleet.ignoring_timing().assert_survives(any_of="zone")
+
+
+def test_the_weakest_point_and_the_capacity_are_those_of_the_worst_order():
+    nodes = [p.node("a", cpus=3), p.node("b", cpus=3), p.node("c", cpus=2), p.node("d", cpus=1)]
+    services = [p.service("large", reserve_cpu=2), p.service("small", reserve_cpu=1)]
+    fleet = p.fleet(nodes, services).settled()
+    assert fleet.weakest_point("large") == ("a", "b")
+    assert len(fleet.ignoring_timing().weakest_point("large")) == 3
+    assert fleet.lose("a", "b").capacity("large") == 0
+    assert fleet.lose("a", "b").ignoring_timing().capacity("large") == 1
+
+
+def test_an_assertion_does_not_pass_if_only_a_rare_order_of_many_events_fails(monkeypatch):
+    """`fixed` loses its node only if that is the first of forty to become free."""
+    monkeypatch.setattr(timing, "SAMPLING_WORK_MAX", 1_000)
+    services = [
+        p.service("old", replicas=40, reserve_cpu=2),
+        p.service("free", reserve_cpu=2),
+        p.service("fixed", reserve_cpu=2, constraints=["node.hostname==node-40"]),
+    ]
+    fleet = p.fleet(p.nodes(40, cpus=2), services).settled().remove("old")
+    p.assert_placed(fleet, "free")
+    with pytest.raises(AssertionError, match=r"(?s)too many orders.*ignoring_timing"):
+        p.assert_placed(fleet, "fixed")
+    p.assert_placed(fleet.ignoring_timing().deploy(p.service("other")).plan, "fixed")
+
+
+@pytest.fixture
+def zones(monkeypatch):
+    """Forty nodes in four zones. No order of events is tried, so only proofs pass."""
+    monkeypatch.setattr(timing, "WORK_MAX", 0)
+    return [p.node(f"n{number}", cpus=4, labels={"zone": number % 4}) for number in range(40)]
+
+
+def test_the_loss_of_a_zone_needs_no_search(zones):
+    services = [
+        p.service("agent", mode="global", reserve_cpu=0.5),
+        p.service("web", replicas=60, reserve_cpu=1, preferences=["spread=node.labels.zone"]),
+        p.service("db", replicas=5, reserve_cpu=1, max_replicas_per_node=1),
+    ]
+    fleet = p.fleet(zones, services).settled()
+    fleet.assert_survives(any_of="zone")
+    after = fleet.lose(zone=0)
+    p.assert_placed(after, "web", 20, on={"zone": 1})
+    p.assert_spread(after, "web", over="zone", within=0)
+    p.assert_spread(after, "db")
+    p.assert_placed(after.restore(zone=0), "agent", 40)
+
+
+def test_changes_to_a_full_fleet_need_no_search(zones):
+    def web(image):
+        return service_spec("web", image=image, replicas=80, reserve_cpu=2, update_parallelism=20)
+
+    full = p.fleet(zones, [web("web:1")]).settled()
+    full.assert_rolls_out(web("web:2"))
+    p.assert_pending(full.drain(zone=0), "web", 20, because="insufficient resources on 30 nodes")
+    assert full.lose(zone=0).capacity("web") == 60
+    preempted = full.deploy(p.service("urgent", replicas=12, reserve_cpu=2, priority=1))
+    p.assert_pending(preempted, "web", 12)
+    preempted.assert_survives(any_of="zone", services="urgent")
+
+
+def test_a_task_that_is_preempted_as_a_neighbour_does_not_return_to_its_node():
+    fleet = p.fleet([p.node("a")], [p.service("batch")]).settled()
+    after = fleet.deploy(p.service("db", priority=1, constraints=["services!=batch"]))
+    assert after.missing == {"batch": 1} and len(after.plan.evicted) == 1
 
 
 async def running(swarm):

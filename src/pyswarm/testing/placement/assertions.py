@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import wraps
-from typing import NoReturn, ParamSpec, Protocol, cast
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import NoReturn, Protocol
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Task, replace
 from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.lookup import label_values
+from pyswarm.testing.placement.balance import balance_of
+from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.history import PlanOfSteps
-from pyswarm.testing.placement.timing import in_order
 
 
 class HasPlacement(Protocol):
@@ -26,30 +27,19 @@ class HasPlacement(Protocol):
         ...
 
 
-P = ParamSpec("P")
+def _in_every_order(
+    made: Plan | Fleet | HasPlacement,
+    check: Callable[[Plan | Fleet | HasPlacement], None],
+    is_proved: Callable[[Bounds], bool],
+) -> None:
+    """Call ``check``. For a fleet, it must also pass after every other order of events."""
+    __tracebackhide__ = True
+    check(made)
+    if isinstance(made, Fleet | PlanOfSteps) and not made._ignores_timing:
+        step = made._step if isinstance(made, Fleet) else made._last
+        step.check_other_orders(is_proved, lambda outcome: check(made._at(outcome)))
 
 
-def _in_every_order(assertion: Callable[P, None]) -> Callable[P, None]:
-    """Apply an assertion about a fleet also to its results after other orders of events."""
-
-    @wraps(assertion)
-    def check(*args: P.args, **kwargs: P.kwargs) -> None:
-        __tracebackhide__ = True
-        assertion(*args, **kwargs)
-        made = args[0] if args else kwargs.pop("made")
-        others: Iterable[tuple[str, object]] = ()
-        if isinstance(made, Fleet):
-            others = made._in_other_orders()
-        elif isinstance(made, PlanOfSteps):
-            others = made.in_other_orders()
-        for order, other in others:
-            with in_order(order):
-                cast("Callable[..., None]", assertion)(other, *args[1:], **kwargs)
-
-    return check
-
-
-@_in_every_order
 def assert_placed(
     made: Plan | Fleet | HasPlacement,
     service: str,
@@ -64,11 +54,36 @@ def assert_placed(
     it every task must be there, or, if ``tasks`` is given, exactly that number.
     """
     __tracebackhide__ = True
+    where = on if on is None or isinstance(on, str | Mapping) else list(on)
+
+    def is_proved(bounds: Bounds) -> bool:
+        if (one := bounds.services.get(service)) is None:
+            return False
+        if where is None:
+            return one.is_complete if tasks is None else one.least == one.most
+        nodes = {node.id for node in select(list(bounds.store.nodes()), where)}
+        if tasks is None:
+            return one.is_complete and _has_exactly(bounds, service, bounds.valid - nodes, 0)
+        return _has_exactly(bounds, service, nodes, tasks)
+
+    check = partial(_check_placed, service=service, tasks=tasks, on=where)
+    _in_every_order(made, check, is_proved)
+
+
+def _has_exactly(bounds: Bounds, service: str, nodes: Collection[str], tasks: int) -> bool:
+    exact = (tasks, tasks)
+    return (
+        bounds.count(service, nodes) == exact or balance_of(bounds).count(service, nodes) == exact
+    )
+
+
+def _check_placed(
+    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None, on: Where | None
+) -> None:
+    __tracebackhide__ = True
     answer = plan_of(made)
     counts = answer.counts(service)
     total = sum(counts.values())
-    if on is not None and not isinstance(on, str | Mapping):
-        on = list(on)
     there = [] if on is None else _names(answer, on)
     _check_update(made, service)
     waiting = sum(pending.service == service for pending in answer.pending)
@@ -88,11 +103,25 @@ def assert_placed(
         _fail(answer, service, text, there)
 
 
-@_in_every_order
 def assert_pending(
     made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
 ) -> None:
     """Assert that tasks of ``service`` wait, with ``because`` in each reason."""
+    __tracebackhide__ = True
+
+    def is_proved(bounds: Bounds) -> bool:
+        if (one := bounds.services.get(service)) is None or one.has_gaps:
+            return False
+        has_count = one.most < one.wanted if tasks is None else one.least == one.most
+        return has_count and (not because or one.is_complete or bounds.has_one_reason(service))
+
+    check = partial(_check_pending, service=service, tasks=tasks, because=because)
+    _in_every_order(made, check, is_proved)
+
+
+def _check_pending(
+    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None, because: str
+) -> None:
     __tracebackhide__ = True
     answer = plan_of(made)
     answer.counts(service)
@@ -104,7 +133,6 @@ def assert_pending(
         _fail(answer, service, f"expected them to wait because of {because!r}")
 
 
-@_in_every_order
 def assert_spread(
     made: Plan | Fleet | HasPlacement, service: str, over: str = "", *, within: int = 1
 ) -> None:
@@ -115,6 +143,31 @@ def assert_spread(
     ready and active, is large enough for one task, and passes the constraints and all other
     filters. A node that is merely full does count.
     """
+    __tracebackhide__ = True
+
+    def is_proved(bounds: Bounds) -> bool:
+        one = bounds.services.get(service)
+        if one is None or not one.least or (template := bounds.template(one)) is None:
+            return False
+        infos = bounds.scheduler.by_id
+        values = label_values([info.node for info in infos.values()], over) if over else {}
+        parts: dict[str, set[str]] = {}
+        for id in infos:
+            parts.setdefault(values.get(id, id), set()).add(id)
+        usable = template.nodes | {id for id in one.nodes if infos[id].ready}
+        balance = balance_of(bounds)
+        counts = [balance.count(service, ids) for ids in parts.values() if ids & usable]
+        # With constraints on neighbours, no node may be usable in the end.
+        if not counts or (template.group.shape.party and not one.nodes <= template.nodes):
+            return False
+        return len(counts) == 1 or max(n for _, n in counts) - min(n for n, _ in counts) <= within
+
+    _in_every_order(
+        made, partial(_check_spread, service=service, over=over, within=within), is_proved
+    )
+
+
+def _check_spread(made: Plan | Fleet | HasPlacement, service: str, over: str, within: int) -> None:
     __tracebackhide__ = True
     answer = plan_of(made)
     counts = answer.by_label(service, over) if over else answer.counts(service)

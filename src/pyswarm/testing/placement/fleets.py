@@ -7,10 +7,12 @@ one more step, which meets the swarm at rest. The plan shows the steps since :me
 
 from __future__ import annotations
 
+import warnings
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
-from functools import cached_property, partial
+from functools import cache, cached_property, partial, reduce
+from operator import or_
 from typing import TypedDict
 
 import attrs
@@ -50,10 +52,11 @@ from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.strategy import strategy_of
 from pyswarm.store import Store, Transaction
 from pyswarm.testing.placement import requests
+from pyswarm.testing.placement.bounds import Bounds, bounds_of
 from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
-from pyswarm.testing.placement.timing import NodeChanges, Outcome, in_order
+from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
 
 BATCH_TASKS_MAX = 500  # created in one turn, which also has room for placing them
 
@@ -74,7 +77,7 @@ class Fleet:
     meet running tasks, such as an update or the loss of a node.
 
     :attr:`plan` shows the result if tasks start and stop at once. Assertions must also hold if they
-    do so in any other order.
+    do so in any other order, unless the fleet comes from :meth:`ignoring_timing`.
     """
 
     def __init__(
@@ -92,6 +95,7 @@ class Fleet:
         self.strategy: Strategy = strategy_of(strategy)
         self.filters: tuple[Filter | FilterFunction, ...] = tuple(filters)
         self.admission: tuple[AdmissionFunction, ...] = admission_functions(admission)
+        self._ignores_timing = False
         self._given = tuple(existing)
         self._given_by_service: dict[str, list[Task]] = {}
         for task in self._given:
@@ -184,7 +188,9 @@ class Fleet:
         while fleet is not None and fleet._step is not self._base:
             steps.append(fleet._step)
             fleet = fleet._previous
-        return PlanOfSteps(steps[::-1], self._step, self._wanted)
+        return PlanOfSteps(
+            steps[::-1], self._step, self._wanted, ignores_timing=self._ignores_timing
+        )
 
     @property
     def missing(self) -> Mapping[str, int]:
@@ -206,6 +212,16 @@ class Fleet:
         settled._description, settled._base, settled._previous = None, self._step, None
         return settled
 
+    def ignoring_timing(self) -> Fleet:
+        """Return the fleet with assertions that check only the order of :attr:`plan`, in which
+        everything happens at once. A swarm may then fail although the test passes.
+
+        This also applies to :meth:`capacity`, :meth:`weakest_point` and all later changes.
+        """
+        changed = self._copy()
+        changed._ignores_timing = True
+        return changed
+
     @property
     def _preview(self) -> Preview:
         """The swarm at rest, for reading until the next change is applied."""
@@ -216,12 +232,8 @@ class Fleet:
         make_scheduler = scheduler_maker(self.strategy, self.filters)
         return _preview_of(make_scheduler, self.admission if admits else (), self._preview.store)
 
-    def _in_other_orders(self) -> Iterator[tuple[str, Fleet]]:
-        """Yield each order of events that ends otherwise, with the settled fleet after it."""
-        for outcome in self._step.other_outcomes():
-            yield outcome.order, self._at(outcome)
-
     def _at(self, outcome: Outcome) -> Fleet:
+        """Return the settled fleet after another order of events."""
         other = self.settled()
         other._base = other._step = self._step.at(outcome)
         return other
@@ -362,21 +374,45 @@ class Fleet:
 
     def capacity(self, name: str, *, limit: int = 10_000) -> int:
         """Return how many replicas a service could have beside all others, at most ``limit``. This
-        measures room, so an admission function's quota does not apply."""
+        measures room, so an admission function's quota does not apply.
+
+        If the number depends on timing, this is the smallest. If there are too many orders of
+        events to try, it warns, and returns a number that is proved to fit.
+        """
         fleet = self.settled()
         spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
         if not isinstance(spec.mode, Replicated):
             fleet = fleet.remove(name).settled()
+        capacity, trial = fleet._fill_with(spec, limit)
+        if self._ignores_timing or fleet._step.is_certain:
+            return capacity
+        before = fleet._step.bounds()
+        bounds = before and bounds_of(trial.store, trial.scheduler, before)
+        proved = bounds.services[name].least if bounds else None
+        try:
+            outcomes = fleet._step.other_outcomes()
+            while (proved is None or proved < capacity) and (outcome := next(outcomes, None)):
+                capacity = min(capacity, fleet._at(outcome)._fill_with(spec, limit)[0])
+        except TooManyOrders:
+            if proved is None:
+                raise
+            text = f"the capacity for {name} may depend on timing, and be up to {capacity}"
+            warnings.warn(f"{text}; only {proved} is certain", stacklevel=2)
+            return proved
+        return capacity
+
+    def _fill_with(self, spec: ServiceSpec, limit: int) -> tuple[int, Preview]:
+        """Scale a service up until a task finds no room. Return its placed tasks, and the swarm."""
         labels = {key: value for key, value in spec.labels.items() if key != GANG}
-        preview = fleet._new_preview(admits=False)
+        preview = self._new_preview(admits=False)
         preview.scheduler.may_evict = False
-        wanted = placed = sum(map(is_placed, preview.store.tasks_of_service(name)))
+        wanted = placed = sum(map(is_placed, preview.store.tasks_of_service(spec.name)))
         while placed == wanted < limit:  # in steps, since each task that waits costs time too
             wanted = min(2 * wanted + 8, limit)
             larger = attrs.evolve(spec, mode=Replicated(wanted), labels=labels)
             preview.settle(partial(requests.deploy, larger))
-            placed = sum(map(is_placed, preview.store.tasks_of_service(name)))
-        return min(placed, limit)
+            placed = sum(map(is_placed, preview.store.tasks_of_service(spec.name)))
+        return min(placed, limit), preview
 
     def assert_survives(
         self, any_of: str = "node", count: int = 1, *, services: str | Iterable[str] = ()
@@ -388,31 +424,24 @@ class Fleet:
         without that label are never lost. With ``services``, only these need to be complete.
         """
         __tracebackhide__ = True
-        services = [services] if isinstance(services, str) else list(services)
-        self._assert_survives(any_of, count, services)
-        for order, other in self._in_other_orders():
-            with in_order(order):
-                other._assert_survives(any_of, count, services)
-
-    def _assert_survives(self, any_of: str, count: int, services: Sequence[str]) -> None:
-        __tracebackhide__ = True
         losses = self._losses(services)
         if (failure := losses.smallest_failure(any_of, count)) is None:
             return
-        if failure.outcome is not None:
-            after = self.settled().lose(*failure.node_ids)._at(failure.outcome)
-            with in_order(failure.outcome.order):
-                raise after._incomplete(failure.description, losses.services)
-        after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
         if failure.quorum:
             raise AssertionError(f"{failure.description}, {failure.quorum}")
-        raise after._incomplete(failure.description, losses.services)
+        after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
+        if failure.outcome is None:
+            raise after._incomplete(failure.description, losses.services)
+        with in_order(failure.outcome.order):
+            raise after._at(failure.outcome)._incomplete(failure.description, losses.services)
 
     def weakest_point(self, name: str) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves a service short of tasks,
-        for lack of room or of a quorum. It is empty if the service is short already.
+        for lack of room or of a quorum, in some order of events. It is empty if the service may be
+        short already.
 
-        If there are too many sets to try, this warns and returns one that has no needless node.
+        If there are too many sets or orders to try, this warns, and returns a set that has no
+        needless node.
         """
         mode = self._service(name).mode
         if not isinstance(mode, Replicated) or not mode.replicas:
@@ -426,11 +455,25 @@ class Fleet:
         names = [self._service(one.name).name for one in (spec, *more)]
         after, before = self.settled().deploy(spec, *more), Counter(self.missing)
         after._assert_rolled_out(names, before)
-        for _, other in self._in_other_orders():
-            before |= Counter(other.missing)
-        for order, other in after._in_other_orders():
-            with in_order(order):
-                other._assert_rolled_out(names, before)
+        if self._ignores_timing:
+            return
+
+        def is_proved(bounds: Bounds) -> bool:
+            lacking = {id: one.wanted - one.least for id, one in bounds.services.items()}
+            return all(n <= (0 if id in names else before[id]) for id, n in lacking.items())
+
+        @cache
+        def missing_in_any_order() -> Counter[str]:
+            others = (Counter(self._at(one).missing) for one in self._step.other_outcomes())
+            return reduce(or_, others, before)
+
+        def check(outcome: Outcome) -> None:
+            __tracebackhide__ = True
+            other = after._at(outcome)
+            is_worse = Counter(other.missing) - before
+            other._assert_rolled_out(names, missing_in_any_order() if is_worse else before)
+
+        after._step.check_other_orders(is_proved, check)
 
     def _assert_rolled_out(self, updated: Sequence[str], missing_before: Counter[str]) -> None:
         __tracebackhide__ = True
@@ -442,7 +485,7 @@ class Fleet:
     def _losses(self, services: str | Iterable[str]) -> Losses:
         given = [services] if isinstance(services, str) else list(services)
         names = [self._service(name).name for name in given] or [s.name for s in self.services]
-        return Losses(self._preview, self._step.start, names)
+        return Losses(self._step, names, ignores_timing=self._ignores_timing)
 
     def _incomplete(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates

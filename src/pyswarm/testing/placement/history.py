@@ -10,9 +10,8 @@ changes never copies anything, and each further branch from one fleet copies the
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from operator import attrgetter
 
 import attrs
@@ -24,17 +23,13 @@ from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Change, Commit, Store
 from pyswarm.testing.placement import requests
+from pyswarm.testing.placement.bounds import Bounds, bounds_of
 from pyswarm.testing.placement.timing import (
     OrderSearch,
     Outcome,
+    in_order,
     may_depend_on_timing,
     state_of,
-    totals_of,
-)
-
-TOO_MANY_ORDERS = (
-    "which tasks get room depends on timing, and there are too many orders to try them all; "
-    "test a smaller fleet to be certain"
 )
 
 
@@ -57,10 +52,13 @@ class Step:
         self._is_done = False
         self._preview: Preview | None = None
         self._snapshot: Store | None = None
-        self._has_races = False  # whether another order of its events may end otherwise
+        self._first_race: tuple[int, int] | None = None
+        """The indexes of the first action that may depend on timing, and of its first commit."""
         self._origin: Step | Store | None = None  # ``before``, if this or an earlier step has races
-        self._others: list[Outcome] | None = None
-        self._is_exhaustive = True
+        self._bounds: Bounds | None = None
+        self._has_bounds = False  # whether ``_bounds`` was computed
+        self._search: OrderSearch | None = None
+        self._has_one_outcome = False  # whether a complete search has found no other
 
     def then(self, actions: Sequence[Action]) -> Step:
         """Return the step that follows this one."""
@@ -88,51 +86,100 @@ class Step:
         before = self._before
         preview = before.take_preview() if isinstance(before, Step) else self.start(before)
         preview.forget_changes()
-        for action in self.actions:
-            self._settle(preview, action)
-        if paused := requests.awaiting_approval(preview.store, preview.changed("service")):
-            self._settle(preview, partial(requests.resume_updates, paused))
-        if self._has_races or (isinstance(before, Step) and before._origin is not None):
+        self._first_race = None
+        for index, action in enumerate(self.actions):
+            self._settle(preview, index, action)
+        if requests.awaiting_approval(preview.store, preview.changed("service")):
+            self._settle(preview, len(self.actions), requests.resume_updates)
+        if self._first_race or (isinstance(before, Step) and before._origin is not None):
             self._origin = before
         self.commits, self.placed = preview.commits, preview.placed()
         self.evicted = [c.new for c in preview.decisions.values() if c.because.code == "evicted"]
         self._preview, self._is_done = preview, True
 
-    def _settle(self, preview: Preview, action: Action) -> None:
+    def _settle(self, preview: Preview, index: int, action: Action) -> None:
         first = len(preview.commits)
         preview.settle(action)
-        self._has_races = self._has_races or may_depend_on_timing(action, preview.commits[first:])
+        if self._first_race is None and may_depend_on_timing(action, preview.commits[first:]):
+            self._first_race = index, first
 
-    def other_outcomes(self) -> list[Outcome]:
-        """Return the states that the swarm may be in instead, after another order of events.
+    # Other orders of events
 
-        This warns if orders are left untried although the tried ones differ in who gets room.
-        """
-        self.preview()
+    @property
+    def is_certain(self) -> bool:
+        """Whether every order of events is known to end in the state of :meth:`preview`."""
+        if not self._is_done:
+            self.preview()
+        return self._origin is None or self._has_one_outcome
+
+    def _uncertain_steps(self, is_known: Callable[[Step], bool]) -> tuple[Step | None, list[Step]]:
+        """Return the last step that ``is_known``, and the steps after it. If there is none since
+        the state was last certain, return None and the steps from the first race on."""
         steps: list[Step] = []
-        step: Step | Store = self
-        while isinstance(step, Step) and step._origin is not None and step._others is None:
+        step: Step | Store | None = self
+        while isinstance(step, Step) and not step.is_certain:
+            if is_known(step):
+                return step, steps[::-1]
             steps.append(step)
             step = step._origin
-        for step in reversed(steps):
-            step._search()
-        if self._others and not self._is_exhaustive:
-            totals = totals_of(self._restored())
-            if any(totals_of(other.store) != totals for other in self._others):
-                warnings.warn(TOO_MANY_ORDERS, stacklevel=4)
-        return self._others or []
+        while steps and steps[-1]._first_race is None:
+            steps.pop()
+        return None, steps[::-1]
 
-    def _search(self) -> None:
-        origin, search = self._origin, OrderSearch(self.actions, self.start)
-        assert origin is not None
-        origins = list(origin._others or ()) if isinstance(origin, Step) else []
-        if self._has_races:
-            origins.insert(0, Outcome(origin._restored() if isinstance(origin, Step) else origin))
-        found = search.outcomes(origins)
-        own = state_of(self._restored()) if found else None
-        others = [one for one in found if state_of(one.store) != own]
-        self._others = sorted(others, key=lambda outcome: len(outcome.events))
-        self._is_exhaustive = search.is_exhaustive and getattr(origin, "_is_exhaustive", True)
+    def _before_first_race(self) -> Store:
+        assert self._origin is not None and self._first_race is not None
+        store = self._origin._restored() if isinstance(self._origin, Step) else self._origin
+        return _with_commits(store, self.commits[: self._first_race[1]])
+
+    def bounds(self) -> Bounds | None:
+        """Return what is proved for every order of events; None if the proofs do not apply."""
+        known, steps = self._uncertain_steps(attrgetter("_has_bounds"))
+        scheduler = self.preview().scheduler
+        if known is None and not steps:
+            return bounds_of(self._restored(), scheduler)
+        bounds = known._bounds if known else bounds_of(steps[0]._before_first_race(), scheduler)
+        for step in steps:
+            bounds = bounds and bounds_of(step._restored(), scheduler, bounds)
+            step._bounds, step._has_bounds = bounds, True
+        return bounds
+
+    def other_outcomes(self) -> Iterator[Outcome]:
+        """Yield the states that the swarm may be in instead, after another order of events.
+
+        Raises ``TooManyOrders`` at the end if there may be more.
+        """
+        if self._search is None:
+            known, steps = self._uncertain_steps(
+                lambda step: step._search is not None and step._search.is_complete
+            )
+            if not steps:
+                return
+            actions = [one for step in steps for one in (*step.actions, requests.resume_updates)]
+            if known is not None and known._search is not None:
+                self._search = OrderSearch(known._search.found, actions, self.start)
+            else:
+                assert steps[0]._first_race is not None
+                origin, first = Outcome(steps[0]._before_first_race()), steps[0]._first_race[0]
+                self._search = OrderSearch([origin], actions[first:], self.start)
+        own = state_of(self._restored())
+        is_only_outcome = True
+        for outcome in self._search:
+            if state_of(outcome.store) != own:
+                is_only_outcome = False
+                yield outcome
+        self._has_one_outcome = is_only_outcome
+
+    def check_other_orders(
+        self, is_proved: Callable[[Bounds], bool], check: Callable[[Outcome], None]
+    ) -> None:
+        """Extend an assertion that holds for :meth:`preview` to every order of events. Unless it
+        ``is_proved``, call ``check`` with each other outcome."""
+        __tracebackhide__ = True
+        if self.is_certain or ((bounds := self.bounds()) is not None and is_proved(bounds)):
+            return
+        for outcome in self.other_outcomes():
+            with in_order(outcome.order):
+                check(outcome)
 
     def at(self, outcome: Outcome) -> Step:
         """Return a step that stands for one of :meth:`other_outcomes`."""
@@ -146,14 +193,20 @@ class Step:
                 if origin._snapshot is None:
                     steps.append(origin)
                 origin = origin._snapshot or origin._before
-            store = copy_of(origin)
-            for commit in (commit for step in reversed(steps) for commit in step.commits):
-                changes: dict[str, dict[str, Change]] = {}
-                for change in commit.changes:
-                    changes.setdefault(change.kind, {})[change.id] = change
-                store.mirror(commit.version, commit.stamp, changes)
+            store = _with_commits(origin, (one for step in reversed(steps) for one in step.commits))
             self._snapshot = self._before = store  # earlier steps may now be freed
         return self._snapshot
+
+
+def _with_commits(origin: Store, commits: Iterable[Commit]) -> Store:
+    """Return a copy of a store after these commits."""
+    store = copy_of(origin)
+    for commit in commits:
+        changes: dict[str, dict[str, Change]] = {}
+        for change in commit.changes:
+            changes.setdefault(change.kind, {})[change.id] = change
+        store.mirror(commit.version, commit.stamp, changes)
+    return store
 
 
 @attrs.define
@@ -212,14 +265,16 @@ class Wanted:
 class PlanOfSteps(Plan):
     """The plan of a series of steps. Each part is computed when it is first used."""
 
-    def __init__(self, steps: Sequence[Step], last: Step, wanted: Wanted) -> None:
+    def __init__(
+        self, steps: Sequence[Step], last: Step, wanted: Wanted, *, ignores_timing: bool = False
+    ) -> None:
         self._steps, self._last, self._wanted = steps, last, wanted
+        self._ignores_timing = ignores_timing
         last.preview()  # a refused request is reported now
 
-    def in_other_orders(self) -> Iterator[tuple[str, PlanOfSteps]]:
-        """Yield each order of events that ends otherwise, with the tasks' places after it."""
-        for outcome in self._last.other_outcomes():
-            yield outcome.order, PlanOfSteps((), self._last.at(outcome), self._wanted)
+    def _at(self, outcome: Outcome) -> PlanOfSteps:
+        """Return the places of the tasks after another order of events."""
+        return PlanOfSteps((), self._last.at(outcome), self._wanted)
 
     @cached_property
     def scheduler(self) -> Scheduler:  # type: ignore[override]

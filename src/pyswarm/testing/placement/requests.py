@@ -42,7 +42,7 @@ from pyswarm.orchestrator.ports import is_ingress
 from pyswarm.orchestrator.replicated import Replicated
 from pyswarm.orchestrator.task import is_pinned
 from pyswarm.scheduler.planfile import networks_of
-from pyswarm.store import Store, Transaction
+from pyswarm.store import Reader, Store, Transaction
 
 START = 1_700_000_000.0  # the cluster time at which every fleet begins
 IMAGE = "placeholder"
@@ -125,7 +125,7 @@ def remove(name: str, tx: Transaction, context: Context) -> None:
     control.run(tx, RemoveService(name), context)
 
 
-def awaiting_approval(store: Store, service_ids: Iterable[str]) -> list[Service]:
+def awaiting_approval(store: Reader, service_ids: Iterable[str]) -> list[Service]:
     """Return those of the services whose update has paused for a person's approval."""
     return [
         service
@@ -134,9 +134,9 @@ def awaiting_approval(store: Store, service_ids: Iterable[str]) -> list[Service]
     ]
 
 
-def resume_updates(services: Iterable[Service], tx: Transaction, context: Context) -> None:
-    """Resume paused updates."""
-    for service in services:
+def resume_updates(tx: Transaction, context: Context) -> None:
+    """Resume the updates that wait for approval."""
+    for service in awaiting_approval(tx, [service.id for service in tx.services()]):
         control.run(tx, UpdateService(service.id, service.version, resume=True), context)
 
 

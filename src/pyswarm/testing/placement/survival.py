@@ -1,10 +1,10 @@
 """Searches for the losses of nodes that a settled swarm does not survive.
 
-The reconcilers decide each case in a preview, which takes milliseconds, and in every other order of
-its events (:mod:`~pyswarm.testing.placement.timing`). Two things keep the number of previews
-small. Of cases that differ only by interchangeable nodes, one is tried. And a case
-needs no preview if there is provably room to spare (:class:`Headroom`). The proof can only say that
-a case is survived, so every reported failure comes from the reconcilers.
+A case needs no simulation if there is provably room to spare
+(:mod:`~pyswarm.testing.placement.bounds`). That proof is made once for all cases that differ only
+by equal nodes. The reconcilers decide each other case in a preview, which takes milliseconds, and
+if need be in every order of its events (:mod:`~pyswarm.testing.placement.timing`). A proof can only
+say that a case is survived, so every reported failure comes from the reconcilers.
 """
 
 from __future__ import annotations
@@ -12,35 +12,32 @@ from __future__ import annotations
 import warnings
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from ipaddress import ip_network
-from itertools import islice
+from collections.abc import Collection, Hashable, Iterator, Sequence
+from itertools import groupby
 
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import Network, NodeState, Role, Service, Task, replace
-from pyswarm.model.session import OVERLAY_LABEL
-from pyswarm.node.preview import (
-    Preview,
-    is_placed,
-    missing_tasks,
-    quorum_warning,
-    unfinished_updates,
-)
-from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.task import is_global, is_replicated, should_restart
-from pyswarm.scheduler import STRATEGIES, NodeInfo, Scheduler, TaskGroup
+from pyswarm.model import NodeState, Role, Task, replace
+from pyswarm.node.preview import is_placed, missing_tasks, quorum_warning
+from pyswarm.scheduler import STRATEGIES
+from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Store
+from pyswarm.testing.placement.bounds import bounds_of
+from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
-from pyswarm.testing.placement.timing import NodeChanges, OrderSearch, Outcome, may_depend_on_timing
+from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
 """The cases and previews, some seconds of work each, that the search for a weakest point spends on
 showing that no smaller set exists."""
+
+Runs = list[list[str]]
+"""Equal nodes, in runs that follow each other in the fleet. The order of the nodes breaks ties, so
+the loss of one node ends like that of another only within a run."""
 
 
 @attrs.frozen
@@ -55,74 +52,146 @@ class Failure:
 
 
 class Losses:
-    """Decides losses of nodes for the swarm in ``settled``, whose ``services`` must stay whole."""
+    """Decides losses of nodes after the step ``settled``, whose ``services`` must stay complete."""
 
-    def __init__(
-        self, settled: Preview, start: Callable[[Store], Preview], services: Sequence[str]
-    ) -> None:
+    def __init__(self, settled: Step, services: Sequence[str], *, ignores_timing: bool) -> None:
         self.services: Sequence[str] = services
-        self._store, self._scheduler = settled.store, settled.scheduler
-        self._start = start
-        self._previews = 0
-        self._headroom = Headroom(self._store, self._scheduler)
+        if ignores_timing:
+            settled = settled.at(Outcome(settled.preview().store))
+        self._settled, self._ignores_timing = settled, ignores_timing
+        self._bounds = settled.bounds()
+        preview = settled.take_preview()
+        self._store, self._scheduler = preview.store, preview.scheduler
+        self._cases = self._previews = 0
+        self._is_undecided = False  # whether a case had too many orders of events
         self._up = {n.id: n for n in self._store.nodes() if n.state is not NodeState.DOWN}
         self._managers = [node for node in self._store.nodes() if node.role is Role.MANAGER]
         self._names = node_names(self._store.nodes())
 
     def smallest_failure(self, any_of: str, count: int) -> Failure | None:
-        """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible."""
+        """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible.
+
+        Raises ``TooManyOrders`` if none was found, but one may exist.
+        """
         if any_of == "node":
-            domains = {self._names[id]: [id] for id in self._up}
-            classes = [[self._names[id] for id in ids] for ids in self._interchangeable()]
+            domains = {id: [id] for id in self._up}
+            classes = self._equal_nodes()
         else:
             domains = {}
             for id, value in label_values(list(self._store.nodes()), any_of).items():
                 if value and id in self._up:
                     domains.setdefault(f"{any_of}={value}", []).append(id)
-            classes = [[name] for name in domains]
+            classes = [[[name]] for name in domains]
         if not isinstance(count, int) or not 1 <= count <= len(domains):
             raise InvalidArgument(
                 f"count must be from 1 to {len(domains)}, as that many of {any_of!r} are up, "
                 f"but it is {count!r}"
             )
+        undecided = ""
         for size in range(count + 1):
-            for case in _selections(classes, size):
-                ids = tuple(id for name in case for id in domains[name])
-                quorum = self._quorum_warning(ids)
-                outcome = None if quorum else self._short_outcome(ids, in_any_order=True)
-                if quorum or outcome is not None:
-                    when = f"after the loss of {' and '.join(case)}" if case else "without any loss"
-                    return Failure(
-                        ids, when, quorum, outcome if outcome and outcome.events else None
-                    )
+            for case, ids, outcome in self._failures(classes, size, domains):
+                names = " and ".join(self._names[one] if any_of == "node" else one for one in case)
+                when = f"after the loss of {names}" if case else "without any loss"
+                if outcome is not None:
+                    outcome = outcome if outcome.events else None
+                    return Failure(ids, when, self._quorum_warning(ids), outcome)
+                undecided = undecided or when
+        if undecided:
+            raise TooManyOrders(undecided)
         return None
 
     def weakest_point(self) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves the service short."""
         hosts = Counter(task.node_id for task in self._tasks())
-        room = self._headroom.places(self.services[0])
+        room = self._bounds.room(self.services[0]) if self._bounds else {}
         by_use = sorted(self._up, key=lambda id: -hosts[id] - room.get(id, 0))
         managers = [id for id in by_use if self._up[id].role is Role.MANAGER]
         managers.sort(key=lambda id: not hosts[id])
         by_quorum = list(dict.fromkeys([*managers, *hosts, *by_use]))
         best = min((self._reduced(order) for order in (by_use, by_quorum)), key=len)
-        classes, self._previews = self._interchangeable(), 0
+        classes, domains = self._equal_nodes(), {id: [id] for id in self._up}
+        self._previews = 0
         # Losing more nodes never helps, so if no set with one node less fails, no smaller one does.
-        while len(best) > 1:
-            cases = _selections(classes, len(best) - 1)
-            tried = (c for c in islice(cases, CASES_MAX) if self._is_spent() or self._is_short(c))
-            smaller = next(tried, None)
-            if smaller is None and next(cases, None) is None:
-                break
-            if smaller is None or self._is_spent():
-                text = f"there are too many sets of {len(best) - 1} nodes to try them all"
-                warnings.warn(f"a smaller weakest point may exist: {text}", stacklevel=3)
+        while best:
+            self._cases = 0
+            failures = self._failures(classes, len(best) - 1, domains, is_limited=True)
+            smaller = next((ids for _, ids, outcome in failures if outcome is not None), None)
+            if smaller is None:
                 break
             best = self._reduced(smaller)
+        if best and (self._is_undecided or self._is_spent()):
+            what = "sets" if self._is_spent() else "orders of events after the loss"
+            text = f"there are too many {what} of {len(best) - 1} nodes to try them all"
+            warnings.warn(f"a smaller weakest point may exist: {text}", stacklevel=3)
         return tuple(name for id, name in self._names.items() if id in best)
 
     def _is_spent(self) -> bool:
-        return self._previews > PREVIEWS_MAX
+        return self._previews > PREVIEWS_MAX or self._cases > CASES_MAX
+
+    def _failures(
+        self,
+        classes: Sequence[Runs],
+        size: int,
+        domains: dict[str, list[str]],
+        *,
+        is_limited: bool = False,
+    ) -> Iterator[tuple[list[str], tuple[str, ...], Outcome | None]]:
+        """Yield the losses of ``size`` domains that are not survived, each with its nodes and an
+        outcome that shows it. The outcome is None if there are too many orders to tell.
+
+        With ``is_limited``, this stops when the limits of :meth:`weakest_point` are reached, and
+        the loss of the quorum counts only if it leaves the service short.
+        """
+        for numbers in _distributions([sum(map(len, runs)) for runs in classes], size):
+            self._cases += 1
+            for case in _cases([(classes[index], number) for index, number in numbers]):
+                if is_limited and self._is_spent():
+                    return
+                ids = tuple(id for name in case for id in domains[name])
+                if self._quorum_warning(ids):
+                    if not is_limited or self._is_short(ids):
+                        yield case, ids, Outcome(self._store)
+                    break
+                try:
+                    outcome, is_proved = self._try(ids)
+                except TooManyOrders:
+                    self._is_undecided = True
+                    yield case, ids, None
+                    continue
+                if is_proved:
+                    break  # a proof does not tell equal nodes apart
+                if outcome is not None:
+                    yield case, ids, outcome
+
+    def _try(self, ids: Collection[str]) -> tuple[Outcome | None, bool]:
+        """Return an outcome of the loss of these nodes in which a service lacks tasks, if there is
+        one, and whether a proof has shown that there is none."""
+        bounds = self._bounds
+        if bounds is not None and bounds.survives(ids):
+            return None, True
+        step = self._lose(ids)
+        store = step.preview().store
+        if self._lacks_tasks(store):
+            return Outcome(store), False
+        after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
+        if after is not None and after.are_complete(self.services):
+            return None, True
+        if self._ignores_timing or step.is_certain:
+            return None, False
+        if self._is_undecided:  # one search that reaches its limit takes long enough
+            raise TooManyOrders
+        outcomes = step.other_outcomes()
+        return next((one for one in outcomes if self._lacks_tasks(one.store)), None), False
+
+    def _lose(self, ids: Collection[str]) -> Step:
+        if not ids:
+            return self._settled
+        self._previews += 1
+        down = tuple(replace(self._up[id], state=NodeState.DOWN) for id in ids)
+        return self._settled.then([NodeChanges(set_nodes, down)])
+
+    def _lacks_tasks(self, store: Store) -> bool:
+        return bool(missing_tasks(store, filter(None, map(store.service, self.services))))
 
     def _reduced(self, order: Sequence[str]) -> list[str]:
         """Return a failing set without needless nodes, from the shortest failing prefix."""
@@ -148,33 +217,14 @@ class Losses:
 
     def _lacks_room(self, ids: Collection[str]) -> bool:
         """Return whether a service lacks tasks if these nodes are lost at the same moment."""
-        return self._short_outcome(ids, in_any_order=False) is not None
+        if self._bounds is not None and self._bounds.survives(ids):
+            return False
+        return self._lacks_tasks(self._lose(ids).preview().store)
 
-    def _short_outcome(self, ids: Collection[str], *, in_any_order: bool) -> Outcome | None:
-        """Return a result of the loss of these nodes in which a service lacks tasks, if any."""
-
-        def is_short(outcome: Outcome) -> bool:
-            return not missing_tasks(outcome.store).keys().isdisjoint(self.services)
-
-        if self._headroom.suffices(ids):
-            return None
-        before = Outcome(self._store)
-        if not ids:
-            return before if is_short(before) else None
-        self._previews += 1
-        down = tuple(replace(self._up[id], state=NodeState.DOWN) for id in ids)
-        preview, loss = self._start(self._store), NodeChanges(set_nodes, down)
-        preview.settle(loss)
-        if is_short(at_once := Outcome(preview.store)):
-            return at_once
-        if not in_any_order or not may_depend_on_timing(loss, preview.commits):
-            return None
-        search = OrderSearch([loss], self._start)
-        return next(filter(is_short, search.outcomes([before])), None)
-
-    def _interchangeable(self) -> list[list[str]]:
+    def _equal_nodes(self) -> list[Runs]:
         """Return the ids of the nodes that are up, in classes with equal properties and tasks."""
-        scheduler = self._scheduler
+        bounds, is_certain = self._bounds, self._settled.is_certain
+        scheduler = bounds.scheduler if bounds is not None else self._scheduler
         shapes = {scheduler.shape(task): None for task in self._store.tasks()}
         naming = [shape for shape in shapes if shape.node_constraints]
         may_read_names = (
@@ -182,151 +232,45 @@ class Losses:
             or scheduler.strategy not in STRATEGIES.values()
             or any(one.is_sticky or one.affinities for one in scheduler.policies.values())
         )
-        classes: dict[Hashable, list[str]] = {}
-        for id, node in self._up.items():
+        hosts = [one.hosts for one in bounds.services.values() if one.hosts] if bounds else []
+
+        def class_of(id: str) -> Hashable:
             info = scheduler.by_id[id]
-            tasks = frozenset(Counter(task.service_name for task in info.tasks.values()).items())
+            tasks = Counter((t.service_name, queued_at(t)) for t in info.tasks.values())
             free = (info.nano_cpus, info.memory_bytes, info.offer, frozenset(info.ports or ()))
-            named = tuple(shape.named(info) for shape in naming)
-            key = (info.class_id, info.ready, node.spec.availability, tasks, free, named)
-            classes.setdefault(id if may_read_names else key, []).append(id)
+            shares = tuple(units.remainders for units in info.units.values())
+            matches = (*(shape.named(info) for shape in naming), *(id in one for one in hosts))
+            node = (info.class_id, info.ready, info.node.spec.availability)
+            return id if may_read_names else (node, frozenset(tasks.items()), free, shares, matches)
+
+        classes: dict[Hashable, Runs] = {}
+        for key, run in groupby(self._up, class_of):
+            ids = list(run)
+            classes.setdefault(key, []).extend([ids] if is_certain else ([id] for id in ids))
         return list(classes.values())
 
 
-def _selections(classes: Sequence[Sequence[str]], size: int, start: int = 0) -> Iterator[list[str]]:
-    """Yield each way to take ``size`` members, where only the number from each class matters."""
-    if not size:
+def _cases(wanted: Sequence[tuple[Runs, int]]) -> Iterator[list[str]]:
+    """Yield each way to take so many members of each class. In a run, only their number matters."""
+    if not wanted:
         yield []
         return
-    left = sum(map(len, classes[start:]))
-    for index in range(start, len(classes)):
-        members = classes[index]
-        left -= len(members)
-        for number in range(min(size, len(members)), max(size - left, 1) - 1, -1):
-            for rest in _selections(classes, size - number, index + 1):
-                yield [*members[:number], *rest]
+    (runs, number), *others = wanted
+    for numbers in _distributions(list(map(len, runs)), number):
+        members = [member for index, taken in numbers for member in runs[index][:taken]]
+        yield from (members + rest for rest in _cases(others))
 
 
-class Headroom:
-    """Proves that all tasks of some nodes find room elsewhere, whatever the order and strategy.
-
-    A task stays pending only if the other displaced tasks block every node that could take it now.
-    Blocking a node takes a certain number of them, even if each is as large as the largest. If all
-    these numbers add up to more than there are other tasks, it finds room.
-
-    The argument needs a complete swarm, in which nothing but the displaced tasks is placed. It does
-    not cover custom filters, sticky slots, or constraints on other services.
-    """
-
-    def __init__(self, store: Store, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self._applies = not (scheduler.filters or missing_tasks(store) or unfinished_updates(store))
-        self._displaced: dict[str, list[str]] = {}  # the services of each node's tasks
-        self._groups: dict[str, TaskGroup] = {}  # of the services that the argument covers
-        self._uncovered: set[str] = set()
-        for task in filter(is_placed, store.tasks()):
-            if (service := store.service(task.service_id)) is None:
-                continue
-            group = scheduler.group_of(replace(task, spec=service.spec.task))
-            if is_global(service):
-                self._applies &= group.shape.party is None  # a new neighbour may create a task
-                continue
-            self._displaced.setdefault(task.node_id, []).append(service.id)
-            self._groups[service.id] = group
-            if not _is_covered(service, task, group):
-                self._uncovered.add(service.id)
-        self._fitting = {
-            id: [i for i in scheduler.by_id.values() if scheduler.rejected_by(i, group) is None]
-            for id, group in self._groups.items()
-        }
-        self._masks = {
-            id: sum(1 << info.index for info in infos) for id, infos in self._fitting.items()
-        }
-        self._blockers: dict[tuple[str, int, int], tuple[int, dict[str, int]]] = {}
-        self._networks = {
-            id: [one.network_id for one in group.task.networks]
-            for id, group in self._groups.items()
-        }
-        self._addresses = _free_addresses(store)
-
-    def places(self, service_id: str) -> dict[str, int]:
-        """Return about how many more tasks of a service each node could take, by node id."""
-        if (group := self._groups.get(service_id)) is None:
-            return {}
-        needs = group.shape.needs
-        return self._blockers_of(service_id, needs.nano_cpus, needs.memory_bytes)[1]
-
-    def suffices(self, lost: Collection[str]) -> bool:
-        """Return True if the loss of these nodes is certainly survived; False if that is open."""
-        displaced = Counter(id for node_id in lost for id in self._displaced.get(node_id, ()))
-        if not self._applies or not self._uncovered.isdisjoint(displaced):
-            return False
-        addresses: Counter[str] = Counter()
-        for id, number in displaced.items():
-            for network_id in self._networks[id]:
-                addresses[network_id] += 2 * number  # for the task, and for its new node
-        if any(need > self._addresses.get(id, need) for id, need in addresses.items()):
-            return False
-        needs = [self._groups[id].shape.needs for id in displaced]
-        cpus = max((one.nano_cpus for one in needs), default=0)
-        memory = max((one.memory_bytes for one in needs), default=0)
-        masks = self._masks
-        for id in displaced:
-            total, by_node = self._blockers_of(id, cpus, memory)
-            total -= sum(by_node.get(node_id, 0) for node_id in lost)
-            rivals = sum(n for other, n in displaced.items() if masks[other] & masks[id])
-            if total < max(rivals, 1):
-                return False
-        return True
-
-    def _blockers_of(self, service_id: str, cpus: int, memory: int) -> tuple[int, dict[str, int]]:
-        """Return how many tasks of this size keep a service off all nodes, and off each one."""
-        key = (service_id, cpus, memory)
-        if key not in self._blockers:
-            group, most = self._groups[service_id], len(self._scheduler.tasks)
-            by_node = {
-                info.id: min([most, *_blockers(info, group, cpus, memory)])
-                for info in self._fitting[service_id]
-            }
-            self._blockers[key] = (sum(by_node.values()), by_node)
-        return self._blockers[key]
-
-
-def _blockers(info: NodeInfo, group: TaskGroup, cpus: int, memory: int) -> Iterator[int]:
-    """Yield, for each need of a task, the fewest other tasks after which the node may lack it."""
-    needs = group.shape.needs
-    if needs.generic or needs.ports:
-        yield 1
-    if needs.nano_cpus:
-        yield (info.nano_cpus - needs.nano_cpus) // cpus + 1
-    if needs.memory_bytes:
-        yield (info.memory_bytes - needs.memory_bytes) // memory + 1
-    if group.max_replicas:
-        yield group.max_replicas - group.count_on(info)
-
-
-def _is_covered(service: Service, task: Task, group: TaskGroup) -> bool:
-    """Return whether a lost task gets a successor that needs only what ``group`` says."""
-    spec = service.spec
-    # A task that a test gave as existing has no addresses, and may have other ports.
-    is_typical = bool(task.running_at) or not (spec.endpoint or spec.task.networks)
-    return (
-        is_typical
-        and is_replicated(service)
-        and should_restart(task, [task])
-        and group.shape.party is None
-        and not group.policy.is_sticky
-    )
-
-
-def _free_addresses(store: Store) -> dict[str, int]:
-    """Return a lower bound for the addresses that tasks can still get, by network id."""
-    descriptions = (node.description for node in store.nodes())
-    reserved = sum(1 for one in descriptions if one and OVERLAY_LABEL in one.engine_labels)
-    used = Allocator.rebuild(store, store.stamp).used()
-    return {n.id: _size(n) - used[n.id] - reserved for n in store.networks() if n.id in used}
-
-
-def _size(network: Network) -> int:
-    pools = (ip_network(one.range or one.subnet, strict=False) for one in network.ipam)
-    return min(pool.num_addresses for pool in pools) - 2
+def _distributions(
+    sizes: Sequence[int], total: int, start: int = 0
+) -> Iterator[list[tuple[int, int]]]:
+    """Yield each way to take ``total`` items from sets of these sizes, as indexes with numbers."""
+    if not total:
+        yield []
+        return
+    left = sum(sizes[start:])
+    for index in range(start, len(sizes)):
+        left -= sizes[index]
+        for number in range(min(total, sizes[index]), max(total - left, 1) - 1, -1):
+            for rest in _distributions(sizes, total - number, index + 1):
+                yield [(index, number), *rest]

@@ -4,42 +4,59 @@ A preview lets all tasks start and stop at once. In a swarm they take their time
 fail together are noticed one by one. Room goes to a waiting task as soon as it is free, so these
 orders can decide where tasks run, and whether they do.
 
-The search lets one event happen at a time, and branches wherever there is a choice. It continues
-from each state of the swarm only once. Events that cannot affect a placement are no choice.
+The search branches wherever there is a choice of the events that happen next, alone or together. It
+continues from each state of the swarm only once. Events that cannot affect a placement are no
+choice. It follows each branch to its end in a shuffled order, and takes the earliest untried branch
+next, so that a bad order is found early.
 
-The number of orders grows exponentially, so the work is limited. The search therefore follows each
-branch to its end in a shuffled order, and takes the earliest untried branch next.
+The number of orders grows exponentially, so the work is limited. A search that reaches its limit
+proves nothing, and ends with :class:`TooManyOrders`.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TypeVar
+from itertools import chain, combinations
 
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState
+from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
 from pyswarm.node.context import Context
-from pyswarm.node.preview import Action, Preview, copy_of, is_placed
+from pyswarm.node.nodes import record_status
+from pyswarm.node.preview import Action, Preview, copy_of
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import settings
+from pyswarm.orchestrator.task import is_unplaced
+from pyswarm.scheduler.group import queue_time, queued_at
 from pyswarm.scheduler.reservations import holds_room
 from pyswarm.store import Commit, Store, Transaction
-from pyswarm.testing.placement import requests
 
-T = TypeVar("T")
+WORK_MAX = 250_000
+"""The limit of one search, in objects that it copies or compares: about ten seconds. It is a
+count, so that the result does not depend on the machine."""
 
-WORK_MAX = 30_000
-"""The limit of one search, in objects that it copies or compares: about half a second. That is
-enough for all orders of about six events on ten nodes."""
-
-ORDERS_MIN = 3  # orders that are followed to their end, however large the swarm is
-CHOICES_MAX = 12  # more events than this happen in that many groups
+SAMPLING_WORK_MAX = 40_000  # the limit of a search that can only hope to find a bad order
+TURN_WORK = 20  # what one turn costs, and a new preview besides its objects
+EVENTS_MAX = 8  # with more events at once, the limit cannot suffice, and the search only samples
 EVENTS_SHOWN_MAX = 12
+
+
+class TooManyOrders(AssertionError):
+    """Neither a proof nor a counter-example was found."""
+
+    def __init__(self, when: str = "") -> None:
+        super().__init__(
+            f"{when}{', ' if when else ''}the result may depend on timing. It is as expected in "
+            "each order of events that was tried, but there are too many orders to try them all, "
+            "and too little room to prove it for the others.\n\n"
+            "Give the fleet more room, or change fewer nodes or tasks at once. To check only the "
+            "order in which everything happens at once, assert on `fleet.ignoring_timing()`."
+        )
 
 
 @attrs.frozen
@@ -107,55 +124,87 @@ class _Position:
     begun: int = 0
     nodes: tuple[Node, ...] = ()
     events: tuple[str, ...] = ()
+    delays: int = 0  # the deadlines that have passed since the last other event
+
+
+_Choice = Sequence[_Event]  # events that happen in the same turn
 
 
 class OrderSearch:
-    """The search for the outcomes of ``actions``, each of which meets a swarm at rest."""
+    """The different results of ``actions`` on any of the swarms ``origins``. Each action meets a
+    swarm at rest.
 
-    def __init__(self, actions: Sequence[Action], start: Callable[[Store], Preview]) -> None:
-        self.is_exhaustive: bool = True
-        """False if the limit of work has left orders untried."""
-        self._actions, self._start, self._work_left = actions, start, WORK_MAX
-        self._branches: deque[tuple[Store, _Position, _Event | None]] = deque()
+    Iterating computes the results as they are needed, and raises :class:`TooManyOrders` after the
+    last one unless they are all that exist.
+    """
+
+    def __init__(
+        self,
+        origins: Sequence[Outcome],
+        actions: Sequence[Action],
+        start: Callable[[Store], Preview],
+    ) -> None:
+        self.found: list[Outcome] = []
+        self._work = 0
+        self._origins, self._actions, self._start = origins, actions, start
+        self._branches: deque[tuple[Store, _Position, Iterator[_Choice]]] = deque(
+            (one.store, _Position(events=one.events), iter([()])) for one in origins
+        )
+        self._is_sampling = False
         self._seen: set[Hashable] = set()
         self._rng = Rng(0)
 
-    def outcomes(self, origins: Iterable[Outcome]) -> list[Outcome]:
-        """Return the different results of the actions on any of these swarms."""
-        self._branches.extend((one.store, _Position(events=one.events), None) for one in origins)
-        found, runs = [], 0
-        while self._branches and (self._work_left > 0 or runs < ORDERS_MIN):
-            store, position, event = self._branches.popleft()
-            self._work_left -= _size(store)
-            preview, runs = self._start(store), runs + 1
-            if event is not None:
-                self._happen(preview, position, event)
-            if self._run(preview, position):
-                found.append(Outcome(preview.store, position.events))
-        self.is_exhaustive &= not self._branches
-        return found
+    @property
+    def is_complete(self) -> bool:
+        """Whether ``found`` has every result."""
+        return not self._branches and not self._is_sampling
+
+    def __iter__(self) -> Iterator[Outcome]:
+        yielded = 0
+        while yielded < len(self.found) or not self.is_complete:
+            if yielded < len(self.found):
+                yield self.found[yielded]
+                yielded += 1
+            elif self._work < (SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX):
+                self._try_next_branch()
+            else:
+                raise TooManyOrders
+
+    def _try_next_branch(self) -> None:
+        choice: _Choice | None = ()
+        if self._is_sampling:
+            origin = self._rng.choice(self._origins)
+            store, position = origin.store, _Position(events=origin.events)
+        else:
+            store, position, choices = self._branches.popleft()
+            if (choice := next(choices, None)) is None:
+                return
+            self._branches.append((store, attrs.evolve(position), choices))
+        self._work += _size(store)
+        preview = self._start(store)
+        if choice:
+            self._happen(preview, position, choice)
+        if self._run(preview, position):
+            self.found.append(Outcome(preview.store, position.events))
 
     def _run(self, preview: Preview, position: _Position) -> bool:
         """Follow one order to its end. Return False if it meets a state that was seen before."""
         while True:
+            self._work += TURN_WORK
             events = self._events(preview, position)
             if len(events) > 1:
-                event = self._choose(preview, position, events)
-                if event is None:
+                choice = self._choose(preview, position, events)
+                if choice is None:
                     return False
-                self._happen(preview, position, event)
+                self._happen(preview, position, choice)
             elif events:
-                self._happen(preview, position, attrs.evolve(events[0], description=""))
+                self._happen(preview, position, [attrs.evolve(events[0], description="")])
             elif not preview.advance() and not self._begin_next(preview, position):
                 return self._is_new(preview.store, position)
 
     def _begin_next(self, preview: Preview, position: _Position) -> bool:
         if position.begun == len(self._actions):
-            ids = (service.id for service in preview.store.services())
-            paused = requests.awaiting_approval(preview.store, ids)
-            if paused:
-                preview.turn(partial(requests.resume_updates, paused))
-            return bool(paused)
+            return False
         action = self._actions[position.begun]
         position.begun += 1
         if isinstance(action, NodeChanges):
@@ -164,37 +213,47 @@ class OrderSearch:
             preview.turn(action)
         return True
 
-    def _choose(self, preview: Preview, position: _Position, events: list[_Event]) -> _Event | None:
-        """Return the event to follow now, and keep the others for later runs."""
-        event = events.pop(self._rng.below(len(events)))
-        if self._work_left <= 0 and self._branches:
-            self.is_exhaustive = False
-            return event
+    def _choose(
+        self, preview: Preview, position: _Position, events: list[_Event]
+    ) -> _Choice | None:
+        """Return the events to follow now, and keep the other choices for later runs."""
+        self._rng.shuffle(events)
+        self._is_sampling |= len(events) > EVENTS_MAX
+        if self._is_sampling:
+            self._work += len(events)
+            return events[: 1 + self._rng.below(-(-len(events) // EVENTS_MAX))]
         if not self._is_new(preview.store, position):
             return None
-        store = copy_of(preview.store)
-        self._branches.extend((store, attrs.evolve(position), other) for other in events[::-1])
-        return event
+        choices = _choices(events)
+        first = next(choices)
+        self._branches.append((copy_of(preview.store), attrs.evolve(position), choices))
+        return first
 
     def _is_new(self, store: Store, position: _Position) -> bool:
-        self._work_left -= _size(store)
-        known = len(self._seen)
-        self._seen.add((position.begun, tuple(node.id for node in position.nodes), state_of(store)))
+        self._work += _size(store)
+        known, nodes = len(self._seen), tuple(node.id for node in position.nodes)
+        self._seen.add((position.begun, nodes, position.delays, state_of(store)))
         return len(self._seen) > known
 
-    def _happen(self, preview: Preview, position: _Position, event: _Event) -> None:
-        if event.description:
-            position.events += (event.description,)
-        if event.nodes:
+    def _happen(self, preview: Preview, position: _Position, events: _Choice) -> None:
+        if events[0].description:
+            position.events += (_listed([event.description for event in events]),)
+        tasks = [task for event in events for task in event.tasks]
+        nodes = tuple(node for event in events for node in event.nodes)
+        position.delays = 0 if tasks or nodes else position.delays + 1
+        if nodes:
             action = self._actions[position.begun - 1]
             assert isinstance(action, NodeChanges)
-            position.nodes = tuple(node for node in position.nodes if node not in event.nodes)
-            preview.turn(NodeChanges(action.apply, event.nodes))
+            changed = {node.id for node in nodes}
+            nodes = tuple(node for node in position.nodes if node.id in changed)
+            position.nodes = tuple(node for node in position.nodes if node.id not in changed)
+            preview.turn(partial(_report_with, tasks, NodeChanges(action.apply, nodes)))
         else:
-            preview.report([task.id for task in event.tasks], not_before=event.waits_until)
+            not_before = max(event.waits_until for event in events)
+            preview.report([task.id for task in tasks], not_before=not_before)
 
     def _events(self, preview: Preview, position: _Position) -> list[_Event]:
-        """Return the events of which one happens next."""
+        """Return the events of which at least one happens next."""
         store, scheduler = preview.store, preview.scheduler
         failed = {node.id for node in position.nodes if node.state is NodeState.DOWN}
         tasks = [task for task in preview.unreported() if task.node_id not in failed]
@@ -206,17 +265,27 @@ class OrderSearch:
         if idle := [task for task in tasks if not (is_open and _matters(task, has_rules))]:
             return [_Event("", tasks=tuple(idle))]
         tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.created_at))
-        events = [
-            _Event(_listed([_of_task(store, task) for task in part]), tasks=tuple(part))
-            for part in _parts(tasks)
-        ]
-        events += [
-            _Event(_listed([_of_node(store, node) for node in part]), nodes=tuple(part))
-            for part in _parts(position.nodes)
-        ]
+        events = [_Event(_of_task(store, task), tasks=(task,)) for task in tasks]
+        for index, node in enumerate(position.nodes):
+            # New nodes join in the order of the fleet, which breaks ties between them.
+            first = index if store.node(node.id) else 0
+            events.append(_Event(_of_node(store, node), nodes=position.nodes[first : index + 1]))
         if any(map(_has_delay, updating)) and (deadline := preview.next_update_at()) is not None:
             events.append(_Event("the delay of an update ends", waits_until=deadline))
         return events
+
+
+def _report_with(tasks: Sequence[Task], action: Action, tx: Transaction, context: Context) -> None:
+    """Start or stop tasks in the same turn as a request."""
+    for task in tasks:
+        state = TaskState.RUNNING if _is_wanted(task) else TaskState.SHUTDOWN
+        record_status(tx, task, TaskStatus(state), "")
+    action(tx, context)
+
+
+def _choices(events: Sequence[_Event]) -> Iterator[_Choice]:
+    """Yield every non-empty subset of the events, the smallest first."""
+    return chain.from_iterable(combinations(events, size + 1) for size in range(len(events)))
 
 
 def _matters(task: Task, has_rules: bool) -> bool:
@@ -230,16 +299,10 @@ def _has_delay(service: Service) -> bool:
     return settings(service).delay > 0
 
 
-def _parts(items: Sequence[T]) -> list[Sequence[T]]:
-    """Return the items one by one, or in a few groups if they are many, and also all together."""
-    size = -(-len(items) // CHOICES_MAX)
-    parts = [items[start : start + size] for start in range(0, len(items), size or 1)]
-    return [*parts, items] if len(parts) > 1 else parts
-
-
 def _listed(events: Sequence[str]) -> str:
-    others = f" together with {len(events) - 1} more" if len(events) > 1 else ""
-    return events[0] + others
+    if len(events) > 3:
+        return f"{events[0]} together with {len(events) - 1} more"
+    return " while ".join(events)
 
 
 def _of_task(store: Store, task: Task) -> str:
@@ -258,8 +321,7 @@ def _of_node(store: Store, node: Node) -> str:
 
 
 def _size(store: Store) -> int:
-    overhead = 40  # what a new preview costs besides its objects
-    return overhead + store.count("node") + store.count("service") + store.count("task")
+    return TURN_WORK + store.count("node") + store.count("service") + store.count("task")
 
 
 def state_of(store: Store) -> Hashable:
@@ -273,16 +335,22 @@ def state_of(store: Store) -> Hashable:
             tuple(one.names or one.numbered for one in task.assigned_generic),
         )
         for task in store.tasks()
-        if task.desired_state <= TaskState.COMPLETE or _is_stopping(store, task)
+        if _is_wanted(task) or _is_stopping(store, task)
     )
-    return frozenset(tasks.items())
+    # Times differ between orders. What counts is the queue, and which tasks are later work.
+    times = sorted(queued_at(task) for task in store.tasks() if _is_wanted(task))
+    queue = sorted(
+        (queue_time(t), t.service_name, t.slot, t.node_id, bisect_right(times, t.created_at))
+        for t in filter(is_unplaced, store.tasks())
+    )
+    homes = frozenset((one.id, one.slot_nodes) for one in store.services() if one.slot_nodes)
+    return frozenset(tasks.items()), tuple(entry[1:] for entry in queue), homes
+
+
+def _is_wanted(task: Task) -> bool:
+    return task.desired_state <= TaskState.COMPLETE
 
 
 def _is_stopping(store: Store, task: Task) -> bool:
     node = store.node(task.node_id) if task.state <= TaskState.RUNNING else None
     return node is not None and node.state is not NodeState.DOWN
-
-
-def totals_of(store: Store) -> Counter[str]:
-    """Return the number of tasks that have a node, by service."""
-    return Counter(task.service_id for task in store.tasks() if is_placed(task))
