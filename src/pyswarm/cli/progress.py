@@ -27,7 +27,14 @@ from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
 from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.conditions import service_note
-from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
+from pyswarm.orchestrator.diagnosis import (
+    describe_activity,
+    is_trouble,
+    latest,
+    place_of,
+    specific_reason,
+    summarize,
+)
 from pyswarm.orchestrator.event_messages import (
     describe_error,
     describe_problem,
@@ -110,13 +117,16 @@ class ServiceProgress:
 
     def poll(self, is_final: bool = False) -> list[Row]:
         """Return the current rows."""
-        nodes = {node.id: node.name for node in self._cluster.nodes.list()}
+        nodes_by_id = {node.id: node.value for node in self._cluster.nodes.list()}
+        nodes = {id: node.hostname or id for id, node in nodes_by_id.items()}
         rows = []
         for handle in self.services():
             service, tasks = handle.value, [one.value for one in handle.tasks()]
             done, total = self._count(handle, tasks)
             note = describe_error(service_note(service))
-            activity = note or _describe_activity(tasks, nodes)
+            if not total and not note:  # a global service may have no node
+                note = summarize(service, tasks, time.time(), nodes_by_id).problem
+            activity = note or describe_activity(tasks, nodes)
             if done == total and not note and (is_final or not activity):
                 activity = self._final_activity(service, is_final)
             rows.append(
@@ -179,19 +189,6 @@ class MoveProgress(ServiceProgress):
 
     def _final_activity(self, service: Service, is_final: bool) -> str:
         return "moved" if isinstance(service.spec.mode, Replicated) else "stopped"
-
-
-def _describe_activity(tasks: Sequence[Task], nodes: Mapping[str, str]) -> str:
-    """Describe a task that is stopping or starting; "" if there is none."""
-    for task in tasks:
-        if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
-            return f"{label(task, nodes)} is stopping on {nodes.get(task.node_id, 'its node')}"
-    for task in tasks:
-        is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
-        if is_due and task.state < TaskState.RUNNING and not task.err:
-            text = f"{label(task, nodes)} {describe_task(task, nodes)}"
-            return ": ".join(filter(None, (text, describe_problem(task))))
-    return ""
 
 
 # -- displays

@@ -55,7 +55,12 @@ def _service_rows(
 ) -> Iterator[dict[str, Any]]:
     """Yield the state of each service as plain data."""
     from pyswarm.orchestrator.conditions import service_note
-    from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
+    from pyswarm.orchestrator.diagnosis import (
+        describe_activity,
+        service_state,
+        specific_reason,
+        summarize,
+    )
 
     services = [one.value for one in cluster.services.list(stale=stale)]
     by_id = {one.id: one.value for one in cluster.tasks.list(stale=stale)}
@@ -63,6 +68,7 @@ def _service_rows(
     for task in by_id.values():
         tasks.setdefault(task.service_id, []).append(task)
     nodes_by_id = {one.id: one for one in nodes}
+    hostnames = {one.id: one.hostname for one in nodes}
     explained = 0
     for service in services:
         found = summarize(service, tasks.get(service.id, ()), time.time(), nodes_by_id)
@@ -71,6 +77,9 @@ def _service_rows(
             with suppress(NotFound):
                 why = cluster.explain(by_id[found.pending_task])
                 reason = specific_reason(why) if why.rejections else ""
+        state = service_state(service, found)
+        if state == "incomplete":
+            reason = describe_activity(tasks.get(service.id, ()), hostnames)
         container = service.spec.task.container
         yield {
             "id": service.id,
@@ -79,7 +88,7 @@ def _service_rows(
             "running": found.running,
             "wanted": found.wanted,
             "completed": found.completed,
-            "state": service_state(service, found),
+            "state": state,
             "image": container.image if container else "",
             "ports": _ports(service),
             "error": found.error,
@@ -136,7 +145,7 @@ def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
     behind = [row for row in services if row["state"] in BEHIND]
     problems = list(_node_problems(found, nodes))
     for row in behind:
-        count = f"{row['running']} of {row['wanted']} tasks run"
+        count = f"{row['running']} of {row['wanted']} tasks run" if row["wanted"] else ""
         problems.append(
             ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
         )

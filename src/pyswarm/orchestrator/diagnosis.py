@@ -370,6 +370,19 @@ def _lack(rejected: list[Rejected], nodes: int) -> str:
     return f"{first}, …" if others else first
 
 
+def describe_activity(tasks: Collection[Task], nodes: Mapping[str, str]) -> str:
+    """Describe a task that is stopping or starting; "" if there is none."""
+    for task in tasks:
+        if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
+            return f"{label(task, nodes)} is stopping on {nodes.get(task.node_id, 'its node')}"
+    for task in tasks:
+        is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
+        if is_due and task.state < TaskState.RUNNING and not task.err:
+            text = f"{label(task, nodes)} {describe_task(task, nodes)}"
+            return ": ".join(filter(None, (text, describe_problem(task))))
+    return ""
+
+
 def is_trouble(task: Task) -> bool:
     """Return whether a task failed, or waits for a reason that users should know."""
     is_waiting = task.state < TaskState.RUNNING and task.desired_state <= TaskState.COMPLETE

@@ -268,6 +268,22 @@ async def test_a_command_with_several_names_continues_after_a_wrong_one() -> Non
             assert (await run(f"{kind} rm a no-x", 1)).stdout == ""
 
 
+async def test_commands_report_why_a_service_serves_nobody() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        cause = "no node meets its constraints: node.labels.edge==yes"
+        line = "service create --name edge --mode global --constraint node.labels.edge==yes sleeps"
+        assert f"edge: 0/0 {cause}" in (await run(line)).stderr
+        assert f"  edge: {cause}\n" in (await run("status --check", 1)).stdout
+        assert cause in (await run("explain edge")).stdout
+        await run("service create -d --name slow --ready tcp:1 sleeps")
+
+        async def is_explained() -> bool:
+            return "slow.1 is starting on pyswarm: waits for" in (await run("status")).stdout
+
+        await until(is_explained, 10)
+
+
 async def test_swarm_update_accepts_the_special_values_that_docker_accepts() -> None:
     async with daemons("pyswarm"):
         await run("swarm init")
