@@ -287,10 +287,10 @@ def decode_error(data: Mapping[str, Any]) -> SwarmError:
     classes = [type(error)]
     for cls in classes:
         if cls.__name__ == data.get("class"):
-            made = cls.__new__(cls)  # its constructor may take other arguments
-            SwarmError.__init__(made, error.message, hint=error.hint, details=error.details)
-            vars(made).update({**vars(error), **vars(made)})
-            return made
+            instance = cls.__new__(cls)  # its constructor may take other arguments
+            SwarmError.__init__(instance, error.message, hint=error.hint, details=error.details)
+            vars(instance).update({**vars(error), **vars(instance)})
+            return instance
         classes += cls.__subclasses__()
     return error
 

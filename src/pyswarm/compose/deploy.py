@@ -31,14 +31,14 @@ def _preferences(entry: Entry) -> tuple[Preference, ...]:
 
 def _generic(entry: Entry) -> tuple[GenericResource, ...]:
     spec = {"kind": name, "value": whole_number}
-    found = []
+    resources = []
     for item in entry.entries():
         raw = item.fields({"discrete_resource_spec": lambda inner: inner.fields(spec)})
         raw = raw.get("discrete_resource_spec", {})
         if "kind" not in raw:
             raise item.refuse("'discrete_resource_spec: {kind: …, value: …}' is missing")
-        found.append(GenericResource(raw["kind"], raw.get("value", 0)))
-    return tuple(found)
+        resources.append(GenericResource(raw["kind"], raw.get("value", 0)))
+    return tuple(resources)
 
 
 def memory(entry: Entry) -> int:
@@ -124,7 +124,7 @@ def options(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keywords of ``service_spec`` for all but labels and restarts."""
     resources, placement = raw.get("resources", {}), raw.get("placement", {})
     limits, reserved = resources.get("limits", {}), resources.get("reservations", {})
-    found = {
+    keywords = {
         "mode": raw.get("mode"),
         "replicas": raw.get("replicas"),
         "endpoint_mode": raw.get("endpoint_mode", "vip"),
@@ -140,4 +140,4 @@ def options(raw: Mapping[str, Any]) -> dict[str, Any]:
         "update": update_config(raw.get("update_config")),
         "rollback": update_config(raw.get("rollback_config")),
     }
-    return {key: value for key, value in found.items() if value is not None}
+    return {key: value for key, value in keywords.items() if value is not None}

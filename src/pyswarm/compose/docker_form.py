@@ -57,8 +57,8 @@ def docker_form(
             rest["file"] = path
         else:
             name = config.get("name", f"{stack}_{key}")
-            own = {OWN_PREFIX + field: value for field, value in config.items()}
-            rest = {"name": name, "external": True, f"{OWN_PREFIX}external": False, **own}
+            own_keys = {OWN_PREFIX + field: value for field, value in config.items()}
+            rest = {"name": name, "external": True, f"{OWN_PREFIX}external": False, **own_keys}
             notes.append(
                 f"docker stack deploy cannot read config {name} from this file: create it first, "
                 "or export to a directory"
@@ -72,12 +72,12 @@ def _definition(
 ) -> dict[str, Any]:
     """Return one service or network, and add the paths that Docker does not get to ``dropped``."""
     for_docker: dict[str, Any] = _without(definition, "", rejected, dropped)
-    whole = {
+    whole_sections = {
         OWN_PREFIX + key.removeprefix(OWN_PREFIX): value
         for key, value in definition.items()
         if key not in for_docker or for_docker[key] != value
     }
-    return for_docker | whole
+    return for_docker | whole_sections
 
 
 def _without(value: Any, path: str, rejected: tuple[str, ...], dropped: list[str]) -> Any:
@@ -85,11 +85,11 @@ def _without(value: Any, path: str, rejected: tuple[str, ...], dropped: list[str
         return [_without(item, path, rejected, dropped) for item in value]
     if not isinstance(value, Mapping) or path.endswith(("labels.", "environment.", "options.")):
         return value  # the keys of these mappings are the user's
-    kept = {}
+    remaining = {}
     for key, content in value.items():
         below = path + key.removeprefix(OWN_PREFIX)
         if key.startswith(OWN_PREFIX) or any(fnmatchcase(below, prefix) for prefix in rejected):
             dropped.append(below)
         else:
-            kept[key] = _without(content, f"{below}.", rejected, dropped)
-    return kept
+            remaining[key] = _without(content, f"{below}.", rejected, dropped)
+    return remaining

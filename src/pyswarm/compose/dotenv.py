@@ -55,9 +55,9 @@ def parse_dotenv(
     text = decode_lines(data, file)
     found: dict[str, str] = {}
     variables = Variables(ChainMap(dict(env), found, dict(earlier)), dialect)
-    place, number = 0, 1
-    while place < len(text):
-        entry = _entry.match(text, place)
+    position, number = 0, 1
+    while position < len(text):
+        entry = _entry.match(text, position)
         if entry is None:
             hint = "write NAME=VALUE, or NAME='any text'"
             raise Place(None, file).refuse("this is not a variable", hint, line=number)
@@ -71,11 +71,11 @@ def parse_dotenv(
             found[entry["name"]] = value
         elif entry["name"] and entry["name"] in env:
             found[entry["name"]] = env[entry["name"]]
-        elif entry["name"] and text[place - 1 : place] in ("'", '"'):
+        elif entry["name"] and text[position - 1 : position] in ("'", '"'):
             hint = "put the whole value in quotes"  # Compose drops the rest without a word
             raise Place(None, file).refuse("text follows a closing quote", hint, line=number)
-        number += text.count("\n", place, entry.end())
-        place = entry.end()
+        number += text.count("\n", position, entry.end())
+        position = entry.end()
     return found
 
 

@@ -104,8 +104,8 @@ class Diagnostics:
         lines = [f"{e.message} ({e.hint})" if e.hint else e.message for e in errors[:MISTAKES_MAX]]
         if len(errors) > MISTAKES_MAX:
             lines.append(f"… and {len(errors) - MISTAKES_MAX} more")
-        found = [{**e.details, "message": e.message, "hint": e.hint} for e in errors]
-        details = {"mistakes": found[:MISTAKES_MAX], "warnings": list(self.warnings)}
+        mistakes = [{**e.details, "message": e.message, "hint": e.hint} for e in errors]
+        details = {"mistakes": mistakes[:MISTAKES_MAX], "warnings": list(self.warnings)}
         raise InvalidArgument(printable_lines(lines), details=details)
 
 
@@ -179,7 +179,7 @@ class Entry(Place):
         """Return the mapping's values by key, without users' own keys, which begin with ``x-``."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
-        found = {}
+        values = {}
         for key, value in self.value.items():
             name = key.removeprefix(OWN_PREFIX)
             read = readers.get(name)
@@ -191,8 +191,8 @@ class Entry(Place):
             if not entry.is_null:
                 raw = entry.attempt(read)
                 if raw is not None:
-                    found[str(name)] = raw
-        return found
+                    values[str(name)] = raw
+        return values
 
     def nearest(self, name: str, known: Iterable[str]) -> str:
         """Return the nearest name, or "". The search is slow, so only the first mistakes get it."""
@@ -209,8 +209,8 @@ class Entry(Place):
         if inner.__class__ is MappingNode and "image" in inner:
             hint = "is this a service? Indent it under 'services:' like the others"
             problem = "unknown key"
-        place = Place(key, self.file, f"{self.path}.{key}" if self.path else str(key))
-        self.notes.mistake(place.refuse(problem, hint))
+        location = Place(key, self.file, f"{self.path}.{key}" if self.path else str(key))
+        self.notes.mistake(location.refuse(problem, hint))
 
     def entries(self) -> list[Entry]:
         """Return the elements of the list here."""

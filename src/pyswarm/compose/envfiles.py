@@ -36,16 +36,16 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
     """Parse a path, or a list of paths and of mappings with ``path`` and ``required``."""
     if entry.value.__class__ is ScalarNode:
         return (EnvFile(name(entry), entry),)
-    found = []
+    files = []
     for item in entry.entries():
         if item.value.__class__ is ScalarNode:
-            found.append(EnvFile(name(item), item))
+            files.append(EnvFile(name(item), item))
             continue
         raw = item.fields({"path": name, "required": flag, "format": one_of("raw")})
         if "path" not in raw:
             raise item.refuse("'path' is missing")
-        found.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
-    return tuple(found)
+        files.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
+    return tuple(files)
 
 
 def environment(entry: Entry) -> dict[str, str | None]:
@@ -57,9 +57,9 @@ def environment(entry: Entry) -> dict[str, str | None]:
     }
 
 
-def _value_or_inherited(key: str, value: str | None, place: Entry) -> str | None:
+def _value_or_inherited(key: str, value: str | None, value_entry: Entry) -> str | None:
     """Return the value, or the shell's value if it has none."""
-    notes, warn = place.notes, partial(place.warn, severity=Severity.SERIOUS)
+    notes, warn = value_entry.notes, partial(value_entry.warn, severity=Severity.SERIOUS)
     if value is None:
         return notes.env[key] if notes.variables.is_set(key, warn) else None
     if value or notes.dialect == "compose" or not notes.env.get(key):
@@ -69,34 +69,41 @@ def _value_or_inherited(key: str, value: str | None, place: Entry) -> str | None
 
 
 def read_variables(
-    data: bytes, path: str, file: EnvFile, own: Mapping[str, str | None], earlier: Mapping[str, str]
+    data: bytes,
+    path: str,
+    file: EnvFile,
+    service_values: Mapping[str, str | None],
+    earlier: Mapping[str, str],
 ) -> dict[str, str]:
     """Return the variables of an env file, without those that have no value anywhere.
 
-    For Compose, its values can refer to the service's ``own`` variables and those of ``earlier``
-    files.
+    For Compose, its values can refer to the variables in ``service_values`` and those of
+    ``earlier`` files.
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
     notes = file.entry.notes
-    env = {**{key: value for key, value in own.items() if value is not None}, **notes.env}
+    env = {
+        **{key: value for key, value in service_values.items() if value is not None},
+        **notes.env,
+    }
     if notes.dialect == "compose" and not file.is_raw:
         return parse_dotenv(data, path, env, "compose", earlier)
     as_compose: dict[str, str] = {}
     if not file.is_raw:
         with suppress(InvalidArgument):  # Compose rejects the file, so there is nothing to compare
             as_compose = parse_dotenv(data, path, env, "compose", earlier)
-    found: dict[str, str | None] = {}
+    variables: dict[str, str | None] = {}
     lines = literal_variables(data, path, f"write KEY=VALUE, or {USE_COMPOSE}")
     for key, (written, number) in lines.items():
         node = ScalarNode()
         node.file, node.line = path, number
-        place = Entry(node, path, "", notes)
-        found[key] = _value_or_inherited(key, written, place)
+        value_entry = Entry(node, path, "", notes)
+        variables[key] = _value_or_inherited(key, written, value_entry)
         if written and as_compose.get(key, written) != written:
             problem = f"quotes, comments, spaces and $ are part of the value of {key}"
-            place.warn(problem, USE_COMPOSE, Severity.SERIOUS)
-    return {key: value for key, value in found.items() if value is not None}
+            value_entry.warn(problem, USE_COMPOSE, Severity.SERIOUS)
+    return {key: value for key, value in variables.items() if value is not None}
 
 
 def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str | None, int]]:
@@ -104,7 +111,7 @@ def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str 
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file, line and ``hint``.
     """
-    found = {}
+    variables = {}
     for number, line in enumerate(decode_lines(data, path).split("\n"), 1):
         line = line.removesuffix("\r").lstrip()
         if not line or line.startswith("#"):
@@ -115,5 +122,5 @@ def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str 
                 "a variable name contains white space" if key else "a name is missing before '='"
             )
             raise Place(None, path).refuse(problem, hint, line=number)
-        found[key] = (value if sign else None, number)
-    return found
+        variables[key] = (value if sign else None, number)
+    return variables

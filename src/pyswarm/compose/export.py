@@ -100,9 +100,9 @@ class _Export:
                 continue
             specs[key] = self._with_network_names(service.spec)
             self._raw["services"][key] = self._service(key, specs[key])
-        found = ProjectFiles(BaseDirectories(FOLDER, ""), Diagnostics({}), _no_such_file)
-        found.raw = {kind: things for kind, things in self._raw.items() if things}
-        data = merged_document(found)
+        project = ProjectFiles(BaseDirectories(FOLDER, ""), Diagnostics({}), _no_such_file)
+        project.raw = {kind: section for kind, section in self._raw.items() if section}
+        data = merged_document(project)
         labels = {
             node.hostname or node.id: dict(node.spec.labels) for node in nodes if node.spec.labels
         }
@@ -178,10 +178,10 @@ class _Export:
             else None,
             "deploy": _deploy(spec),
         }
-        found = _without_empty(raw)
+        cleaned = _without_empty(raw)
         if container.stop_grace_period is not None:  # 0 is not the default
-            found["stop_grace_period"] = container.stop_grace_period
-        return found
+            cleaned["stop_grace_period"] = container.stop_grace_period
+        return cleaned
 
     def _network(self, key: str, attachment: Any) -> tuple[str, ObjectUse]:
         target = attachment.target
@@ -278,12 +278,12 @@ class _Export:
     def _payload(self, kind: str, name: str) -> str:
         """Put a secret or config into the file; return its key."""
         key = self._key(name)
-        things = self._raw[kind]
-        if key in things:
+        section = self._raw[kind]
+        if key in section:
             return key
         spec, content = self._configs.get(name), self._contents.get(name)
         if kind == "secrets" or spec is None or content is None:
-            things[key] = {"name": name, "external": True}
+            section[key] = {"name": name, "external": True}
             if kind == "configs":
                 self._note(f"config {name} must already exist: its content is not known")
             return key
@@ -297,7 +297,7 @@ class _Export:
         if text is None:
             path = posixpath.join("configs", key)
             self._files[path] = content
-        things[key] = {**_without_empty(raw), **({"content": text} if text else {"file": path})}
+        section[key] = {**_without_empty(raw), **({"content": text} if text else {"file": path})}
         return key
 
     def _credential_spec(self, container: ContainerSpec) -> dict[str, str]:
@@ -383,11 +383,13 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
 
 def _by_name(references: Iterable[Any]) -> tuple[Any, ...]:
     """Return references without ids, in the order of their files, with the file's name."""
-    found = [
+    normalized = [
         attrs.evolve(renamed(reference, "", named(reference).name), target=named(reference).file)
         for reference in references
     ]
-    return tuple(sorted(found, key=lambda reference: (reference.target, named(reference).name)))
+    return tuple(
+        sorted(normalized, key=lambda reference: (reference.target, named(reference).name))
+    )
 
 
 def _plain_mount(mount: Mount) -> Mount:

@@ -64,7 +64,7 @@ INCLUDE: Keys = {
 
 
 def _includes(entry: Entry) -> list[Include]:
-    found = []
+    includes = []
     for item in entry.entries():
         raw: dict[str, Any] = (
             {"path": (name(item),)} if item.value.__class__ is ScalarNode else item.fields(INCLUDE)
@@ -72,19 +72,19 @@ def _includes(entry: Entry) -> list[Include]:
         if not raw.get("path"):
             raise item.refuse("'path' is missing")
         folder = raw.get("project_directory", "")
-        found.append(Include(raw["path"], folder, raw.get("env_file", ()), item))
-    return found
+        includes.append(Include(raw["path"], folder, raw.get("env_file", ()), item))
+    return includes
 
 
 def _services(entry: Entry) -> dict[str, dict[str, Any]]:
-    found = {}
+    services = {}
     for key, child in entry.named().items():
         before = entry.notes.refusals
         raw = {} if child.is_null else child.attempt(lambda at: at.fields(SERVICE))
-        found[key] = raw or {}
+        services[key] = raw or {}
         if entry.notes.refusals > before:
-            found[key][HAS_MISTAKES] = True
-    return found
+            services[key][HAS_MISTAKES] = True
+    return services
 
 
 def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
@@ -161,9 +161,9 @@ class ProjectFiles:
             return ()
 
         if notes.dialect == "compose":
-            found = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
+            dotenv_values = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
             named = {"COMPOSE_PROJECT_NAME": name} if name else {}
-            variables = Variables({**found, **env, **named}, "compose")
+            variables = Variables({**dotenv_values, **env, **named}, "compose")
         else:
             variables = Variables(env, "stack", unread)
         return cls(base, notes.with_variables(variables), read, within)
@@ -220,20 +220,24 @@ class ProjectFiles:
             reason = (error.strerror or str(error) or "cannot be read").lower()
             raise entry.refuse(f"{path}: {reason}" if entry.path else reason) from None
         if len(data) > SIZE_MAX:
-            place = f"{path} is " if entry.path else ""
-            raise entry.refuse(f"{place}larger than {SIZE_MAX >> 20} MiB")
+            prefix = f"{path} is " if entry.path else ""
+            raise entry.refuse(f"{prefix}larger than {SIZE_MAX >> 20} MiB")
         return data
 
-    def _variables(self, files: Sequence[EnvFile], own: Mapping[str, str | None]) -> dict[str, str]:
-        found: dict[str, str] = {}
+    def _variables(
+        self, files: Sequence[EnvFile], service_values: Mapping[str, str | None]
+    ) -> dict[str, str]:
+        variables: dict[str, str] = {}
         for file in files:
             path = self.base.path(file.path)
             try:
-                found |= read_variables(self.content(path, file.entry), path, file, own, found)
+                variables |= read_variables(
+                    self.content(path, file.entry), path, file, service_values, variables
+                )
             except InvalidArgument as error:
                 if file.required or error.details["file"] == path:
                     self.notes.mistake(error)
-        return found
+        return variables
 
     # -- extends and include
 
@@ -244,8 +248,11 @@ class ProjectFiles:
         service, origin = dict(services[key]), root.at("services").at(key)
         for files, values in (("env_file", "environment"), ("label_file", "labels")):
             if files in service:
-                own = service.get(values, {})
-                service[values] = {**self._variables(service.pop(files), own), **own}
+                service_values = service.get(values, {})
+                service[values] = {
+                    **self._variables(service.pop(files), service_values),
+                    **service_values,
+                }
         parent: ObjectUse | None = service.pop("extends", None)
         if parent is None:
             return service, (origin,)
@@ -309,26 +316,26 @@ def _resolve_relative(
     raw: Mapping[str, Any], base: BaseDirectories, env: Mapping[str, str] = FrozenDict()
 ) -> dict[str, Any]:
     """Return an object of another file, without what depends on that file's folder and ``env``."""
-    found = dict(raw)
-    if "file" in found:
-        found["file"] = base.path(found["file"])
-    if isinstance(variable := found.get("environment"), str) and variable in env:
-        found["content"] = env[found.pop("environment")]
-    if "volumes" in found:
-        found["volumes"] = tuple(
+    resolved = dict(raw)
+    if "file" in resolved:
+        resolved["file"] = base.path(resolved["file"])
+    if isinstance(variable := resolved.get("environment"), str) and variable in env:
+        resolved["content"] = env[resolved.pop("environment")]
+    if "volumes" in resolved:
+        resolved["volumes"] = tuple(
             VolumeUse({**use.raw, "source": base.path(use.raw["source"])}, use.entry)
             if use.raw["type"] == "bind" and use.raw.get("source")
             else use
-            for use in found["volumes"]
+            for use in resolved["volumes"]
         )
-    if "security_opt" in found:
-        found["security_opt"] = tuple(
+    if "security_opt" in resolved:
+        resolved["security_opt"] = tuple(
             attrs.evolve(option, value=base.path(option.value)) if option.is_file else option
-            for option in found["security_opt"]
+            for option in resolved["security_opt"]
         )
-    return found
+    return resolved
 
 
 def _copy_dicts(raw: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of nested dicts, so that ``clear`` leaves the original alone."""
+    """Return a copy of nested dicts, so that :func:`clear_replaced` spares the original."""
     return {key: _copy_dicts(item) if isinstance(item, dict) else item for key, item in raw.items()}

@@ -56,51 +56,53 @@ def load_stack(
     by default those in the variable ``COMPOSE_PROFILES``. Without ``require_contents``, a secret or
     config whose content cannot be read is a warning, and the stack cannot be deployed.
     """
-    found = _read(files, env, read, folder, dialect, name)
-    as_docker = _as_docker_reads(found)
-    normalize(found, _active_profiles(profiles, found))
-    places = [mistake.details["at"] for mistake in found.notes.mistakes.values()]
-    if any(not at or (at in FILE and at not in found.raw) for at in places):
-        found.notes.check(files)  # a whole section is missing, which would cause more mistakes
-    stack = _assemble(name, found, tuple(files), require_contents)
+    project = _read(files, env, read, folder, dialect, name)
+    as_docker = _as_docker_reads(project)
+    normalize(project, _active_profiles(profiles, project))
+    locations = [mistake.details["at"] for mistake in project.notes.mistakes.values()]
+    if any(not at or (at in FILE and at not in project.raw) for at in locations):
+        project.notes.check(files)  # a whole section is missing, which would cause more mistakes
+    stack = _assemble(name, project, tuple(files), require_contents)
     if rules is not None:
-        _apply_rules(rules, stack, found)
-    found.notes.check(files)
+        _apply_rules(rules, stack, project)
+    project.notes.check(files)
     if as_docker is None:
         return stack
-    normalize(as_docker, _active_profiles(profiles, found))
-    theirs = _assemble(name, as_docker, tuple(files), require_contents)
-    other = {key: spec for key, spec in theirs.services.items() if spec != stack.services[key]}
+    normalize(as_docker, _active_profiles(profiles, project))
+    docker_stack = _assemble(name, as_docker, tuple(files), require_contents)
+    other = {
+        key: spec for key, spec in docker_stack.services.items() if spec != stack.services[key]
+    }
     return attrs.evolve(stack, docker_services=other)
 
 
-def _as_docker_reads(found: ProjectFiles) -> ProjectFiles | None:
+def _as_docker_reads(project: ProjectFiles) -> ProjectFiles | None:
     """Return the files without the keys that ``docker stack deploy`` drops, if that differs."""
-    raw = without_dropped_keys(found.raw)
-    if found.notes.dialect == "compose" or raw["services"] == found.raw.get("services", {}):
+    raw = without_dropped_keys(project.raw)
+    if project.notes.dialect == "compose" or raw["services"] == project.raw.get("services", {}):
         return None
-    other = copy.copy(found)
+    other = copy.copy(project)
     other.raw = raw
     return other
 
 
-def _active_profiles(profiles: Sequence[str] | None, found: ProjectFiles) -> Sequence[str]:
+def _active_profiles(profiles: Sequence[str] | None, project: ProjectFiles) -> Sequence[str]:
     if profiles is None:
-        return [part.strip() for part in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
+        return [part.strip() for part in project.notes.env.get("COMPOSE_PROFILES", "").split(",")]
     return [profiles] if isinstance(profiles, str) else profiles
 
 
-def _apply_rules(rules: Rules, stack: Stack, found: ProjectFiles) -> None:
+def _apply_rules(rules: Rules, stack: Stack, project: ProjectFiles) -> None:
     """Collect what ``rules`` refuse. A service with mistakes has no spec, only constraints."""
-    origins = {key: Origin(entries) for key, entries in found.origins.items()}
-    for key, raw in found.raw.get("services", {}).items():
+    origins = {key: Origin(entries) for key, entries in project.origins.items()}
+    for key, raw in project.raw.get("services", {}).items():
         if f"{stack.name}_{key}" not in stack.services:
             texts = raw.get("deploy", {}).get("placement", {}).get("constraints", ())
             for error in constraint_errors(texts, origins[key], rules):
-                found.notes.mistake(error)
+                project.notes.mistake(error)
     full = {f"{stack.name}_{key}": origin for key, origin in origins.items()}
     for error in refusals(stack, rules, full):
-        found.notes.mistake(error)
+        project.notes.mistake(error)
 
 
 def merge_files(
@@ -117,10 +119,10 @@ def merge_files(
     Variables are replaced and paths are absolute. Arguments and errors are those of
     :func:`load_stack`.
     """
-    found = _read(files, env, read, folder, dialect)
-    normalize(found, _active_profiles(profiles, found))
-    found.notes.check(files)
-    return merged_document(found)
+    project = _read(files, env, read, folder, dialect)
+    normalize(project, _active_profiles(profiles, project))
+    project.notes.check(files)
+    return merged_document(project)
 
 
 def _read(
@@ -136,19 +138,19 @@ def _read(
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     base = BaseDirectories(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
-    found = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
+    project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:
-        found.add(file)
-    return found
+        project.add(file)
+    return project
 
 
 def _assemble(
-    name: str, found: ProjectFiles, files: tuple[str, ...], require_contents: bool
+    name: str, project: ProjectFiles, files: tuple[str, ...], require_contents: bool
 ) -> Stack:
     """Return the stack of all files; mistakes are collected."""
-    raw, services = found.raw, found.raw.get("services", {})
-    top = Entry(None, files[0], "", found.notes)
-    if not services and not found.notes.mistakes:
+    raw, services = project.raw, project.raw.get("services", {})
+    top = Entry(None, files[0], "", project.notes)
+    if not services and not project.notes.mistakes:
         top.warn("the file defines no services", "add one under 'services:'")
     shared = StackContext(
         name,
@@ -159,13 +161,13 @@ def _assemble(
         volumes=resources.resolve_resources(raw.get("volumes", {}), name),
         secrets=resources.resolve_resources(raw.get("secrets", {}), name),
         configs=resources.resolve_resources(raw.get("configs", {}), name),
-        base=found.base,
-        read=lambda path, entry: found.content(found.base.path(path), entry),
+        base=project.base,
+        read=lambda path, entry: project.content(project.base.path(path), entry),
     )
     order = start_dependencies(services)
     specs = {}
     for key in order:
-        origin = Origin(found.origins[key])
+        origin = Origin(project.origins[key])
         if HAS_MISTAKES in services[key]:
             check_uses(key, services[key], origin, shared)
             continue
@@ -184,7 +186,7 @@ def _assemble(
         **{("network", key): resource.entry for key, resource in networks.items()},
         **{("secret", key): resource.entry for key, resource in secrets.items()},
         **{("config", key): resource.entry for key, resource in configs.items()},
-        **{("service", full[key]): found.origins[key][0] for key in specs},
+        **{("service", full[key]): project.origins[key][0] for key in specs},
     }
     return Stack(
         name=name,
@@ -192,15 +194,15 @@ def _assemble(
         secrets={key: resources.secret_spec(resource) for key, resource in secrets.items()},
         configs={key: resources.config_spec(resource) for key, resource in configs.items()},
         services={full[key]: spec for key, spec in specs.items()},
-        secret_data=_payloads(secrets, found, require_contents),
-        config_data=_payloads(configs, found, require_contents),
+        secret_data=_payloads(secrets, project, require_contents),
+        config_data=_payloads(configs, project, require_contents),
         external=tuple(_external(specs.values(), shared)),
         after={
             full[key]: {full[dependency]: until for dependency, until in waited.items()}
             for key, waited in order.items()
             if waited
         },
-        warnings=found.notes.warnings,
+        warnings=project.notes.warnings,
         files=files,
         places=places,
     )
@@ -261,15 +263,15 @@ def _source(resource: SharedResource) -> str:
 
 def _payload(resource: SharedResource, source: str, files: ProjectFiles) -> bytes | None:
     raw: Mapping[str, Any] = resource.raw
-    place = resource.at(source)
+    entry = resource.at(source)
     match source:
         case "file":
-            return files.content(files.base.path(raw["file"]), place)
+            return files.content(files.base.path(raw["file"]), entry)
         case "content":
             content: str = raw["content"]
             return content.encode()
         case "environment":
             if raw["environment"] not in files.notes.env:
-                raise place.refuse(f"variable {raw['environment']} is not set")
+                raise entry.refuse(f"variable {raw['environment']} is not set")
             return files.notes.env[raw["environment"]].encode()
     return None

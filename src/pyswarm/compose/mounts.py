@@ -115,8 +115,8 @@ class VolumeUse:
 
 def volume_uses(entry: Entry) -> tuple[VolumeUse, ...]:
     """Read the list under ``volumes`` of a service."""
-    found = [item.attempt(_parse_use) for item in entry.entries()]
-    return tuple(use for use in found if use is not None)
+    uses = [item.attempt(_parse_use) for item in entry.entries()]
+    return tuple(use for use in uses if use is not None)
 
 
 def tmpfs_uses(entry: Entry) -> tuple[VolumeUse, ...]:
@@ -145,8 +145,8 @@ def _tmpfs(entry: Entry) -> VolumeUse:
 
 def merge_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
     """Merge two lists by target; a later file's mount replaces an earlier one."""
-    found = {use.target: use for use in (*old, *new)}
-    return tuple(found[target] for target in sorted(found))
+    by_target = {use.target: use for use in (*old, *new)}
+    return tuple(by_target[target] for target in sorted(by_target))
 
 
 def _parse_use(entry: Entry) -> VolumeUse:
@@ -183,12 +183,12 @@ def _parse_short_syntax(entry: Entry) -> dict[str, Any]:
 
 
 def _split_at_colons(spec: str) -> list[str]:
-    parts, place = [], 0
-    while place <= len(spec):
-        end = spec.find(":", place + 2 if _drive.match(spec, place) else place)
+    parts, position = [], 0
+    while position <= len(spec):
+        end = spec.find(":", position + 2 if _drive.match(spec, position) else position)
         end = len(spec) if end < 0 else end
-        parts.append(spec[place:end])
-        place = end + 1
+        parts.append(spec[position:end])
+        position = end + 1
     return parts
 
 
@@ -198,14 +198,14 @@ def is_path(source: str) -> bool:
 
 
 def mounts(
-    found: Iterable[VolumeUse], volumes: Mapping[str, SharedResource], base: BaseDirectories
+    uses: Iterable[VolumeUse], volumes: Mapping[str, SharedResource], base: BaseDirectories
 ) -> list[Mount]:
     """Return the mounts, with the options of the file's ``volumes``; mistakes are collected."""
-    made = []
-    for use in found:
+    result = []
+    for use in uses:
         with use.entry.collecting_errors():
-            made.append(_mount(use, volumes, base))
-    return made
+            result.append(_mount(use, volumes, base))
+    return result
 
 
 def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: BaseDirectories) -> Mount:
@@ -253,12 +253,12 @@ def _volume(use: VolumeUse, volumes: Mapping[str, SharedResource]) -> tuple[str,
     if key not in volumes:
         raise undefined_error("volume", key, volumes, use.entry)
     volume, options = volumes[key], use.raw.get("volume", {})
-    how = {"no_copy": options.get("nocopy", False), "subpath": options.get("subpath", "")}
+    volume_fields = {"no_copy": options.get("nocopy", False), "subpath": options.get("subpath", "")}
     if volume.external:
-        return volume.name, VolumeOptions(**how)
+        return volume.name, VolumeOptions(**volume_fields)
     return volume.name, VolumeOptions(
         labels=volume.labels,
         driver=volume.raw.get("driver", ""),
         driver_options=volume.raw.get("driver_opts", {}),
-        **how,
+        **volume_fields,
     )

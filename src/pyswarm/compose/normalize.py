@@ -35,24 +35,24 @@ DROPPED_BY_DOCKER = ("links", "network_mode", "security_opt", "shm_size", "tmpfs
 CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 
 
-def normalize(found: ProjectFiles, profiles: Collection[str]) -> None:
-    """Rewrite the services of ``found`` in place. Mistakes are collected."""
-    services: dict[str, Service] = found.raw.get("services", {})
+def normalize(project: ProjectFiles, profiles: Collection[str]) -> None:
+    """Rewrite the services of ``project`` in place. Mistakes are collected."""
+    services: dict[str, Service] = project.raw.get("services", {})
     _select_profiles(services, profiles)
     for key, service in services.items():
         if HAS_MISTAKES in service:
             continue
-        origin = Origin(found.origins[key])
+        origin = Origin(project.origins[key])
         with origin.find().collecting_errors():
             _resources(service, origin)
             _volumes_from(service, services, origin)
             _memory_mounts(service, origin)
-            _network_mode(service, found.raw, origin)
+            _network_mode(service, project.raw, origin)
     for service in services.values():
         _links(service, services)
         _make_dependencies_jobs(service, services)
     for key, service in services.items():
-        _no_restart(service, Origin(found.origins[key]))
+        _no_restart(service, Origin(project.origins[key]))
 
 
 def without_dropped_keys(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -111,16 +111,16 @@ def _volumes_from(service: Service, services: Mapping[str, Service], origin: Ori
     """Mount the named volumes and bind mounts of other services."""
     for written in service.pop("volumes_from", ()):
         name, _, mode = written.removeprefix("service:").partition(":")
-        place = origin.find("volumes_from")
+        entry = origin.find("volumes_from")
         if name not in services or "volumes_from" in services[name]:
             problem = f"{written!r} is not a service of this stack that lists its own volumes"
-            raise place.refuse(problem, "name the volume under 'volumes:' of both services")
+            raise entry.refuse(problem, "name the volume under 'volumes:' of both services")
         for use in services[name].get("volumes", ()):
             if use.raw["type"] == "tmpfs":
                 continue
             if not use.raw.get("source"):
                 problem = f"tasks cannot share the anonymous volume at {use.target}"
-                raise place.refuse(problem, "give the volume a name")
+                raise entry.refuse(problem, "give the volume a name")
             access = {"read_only": True} if mode == "ro" else {}
             _mount(service, VolumeUse({**use.raw, **access}, use.entry))
 
@@ -144,23 +144,23 @@ def _network_mode(service: Service, raw: dict[str, Any], origin: Origin) -> None
     mode = service.get("network_mode", "")
     if mode in ("", "default"):
         return
-    place = origin.find("network_mode")
+    entry = origin.find("network_mode")
     if service.get("networks"):
         # `docker stack deploy` accepts both, and uses the networks.
         del service["network_mode"]
         problem = "this contradicts 'networks', so it is ignored"
-        place.warn(problem, "keep one of them", Severity.SERIOUS)
+        entry.warn(problem, "keep one of them", Severity.SERIOUS)
     elif mode.startswith(("service:", "container:")):
         problem = "tasks cannot share a network namespace, so this traffic would not be confined"
-        raise place.refuse(problem, "put both services on an internal network, and use a proxy")
+        raise entry.refuse(problem, "put both services on an internal network, and use a proxy")
     elif mode == "none":
         problem = "tasks join no network of the swarm, but can still connect through their node"
-        place.warn(problem, "use a network with 'internal: true' to block that", Severity.SERIOUS)
+        entry.warn(problem, "use a network with 'internal: true' to block that", Severity.SERIOUS)
     else:
         key = f"network-mode-{mode}"
-        network = {"name": mode, "external": True, "entry": place}
+        network = {"name": mode, "external": True, "entry": entry}
         raw["networks"] = {**raw.get("networks", {}), key: network}
-        service["networks"] = {key: ObjectUse(key, {}, place)}
+        service["networks"] = {key: ObjectUse(key, {}, entry)}
         del service["network_mode"]
 
 
@@ -200,9 +200,9 @@ def _no_restart(service: Service, origin: Origin) -> None:
     deploy = service.get("deploy", {})
     if service.get("restart") != "no" or "restart_policy" in deploy:
         return
-    place = origin.find("restart")
-    if place.notes.dialect == "compose":
+    entry = origin.find("restart")
+    if entry.notes.dialect == "compose":
         service["deploy"] = {**deploy, "restart_policy": {"condition": "none"}}
     else:
         instead = f"set deploy.restart_policy.condition: none, or {USE_COMPOSE}"
-        place.warn("a swarm restarts it regardless", instead, Severity.SERIOUS)
+        entry.warn("a swarm restarts it regardless", instead, Severity.SERIOUS)

@@ -32,25 +32,25 @@ def start_dependencies(
         }
         for key, raw in services.items()
     }
-    found: dict[str, dict[str, Condition]] = {}
+    dependencies: dict[str, dict[str, Condition]] = {}
     begun: dict[str, dict[str, Condition]] = {}  # each before those that it waits for
     for first in services:
         ahead = [first]
         while ahead:
             key = ahead[-1]
-            kept = begun.setdefault(key, {})
+            conditions = begun.setdefault(key, {})
             name = next(reversed(uses[key]), None)
-            if key in found or name is None:
-                found[key] = kept
+            if key in dependencies or name is None:
+                dependencies[key] = conditions
                 ahead.pop()
-            elif name in found:
-                kept[name] = uses[key].pop(name)[1]
+            elif name in dependencies:
+                conditions[name] = uses[key].pop(name)[1]
             elif name in begun:
                 use, _ = uses[key].pop(name)
                 use.entry.warn(f"{key!r} and {name!r} wait for each other", "leave one of them out")
             else:
                 ahead.append(name)
-    return found
+    return dependencies
 
 
 def _condition(

@@ -47,14 +47,14 @@ def ports(entry: Entry) -> tuple[PortConfig, ...]:
 
 def _ranges(item: Entry) -> str:
     """Return the port numbers of an item in the short form, without its address and protocol."""
-    found = _short.fullmatch(item.value.strip().lower()) if isinstance(item.value, str) else None
-    return ":".join(filter(None, found.group("published", "target"))) if found else ""
+    match = _short.fullmatch(item.value.strip().lower()) if isinstance(item.value, str) else None
+    return ":".join(filter(None, match.group("published", "target"))) if match else ""
 
 
 def merge_ports(old: tuple[PortConfig, ...], new: tuple[PortConfig, ...]) -> Any:
     """Merge two lists by published port; a later file's port replaces an earlier one."""
-    found = {_identity(port): port for port in (*old, *new)}
-    return tuple(sorted(found.values(), key=lambda port: port.published_port))
+    by_identity = {_identity(port): port for port in (*old, *new)}
+    return tuple(sorted(by_identity.values(), key=lambda port: port.published_port))
 
 
 def _identity(port: PortConfig) -> tuple[Any, ...]:
@@ -80,13 +80,13 @@ def _parse_port(entry: Entry) -> tuple[PortConfig, ...]:
 
 
 def _parse_short_syntax(entry: Entry) -> tuple[PortConfig, ...]:
-    found = _short.fullmatch(text(entry).strip().lower())
-    if found is None:
+    match = _short.fullmatch(text(entry).strip().lower())
+    if match is None:
         raise entry.refuse(f"{text(entry)!r} is not a port", HINT)
-    if found["address"]:
-        _warn_of_address(entry, found["address"])
-    published, target = found["published"] or "", found["target"]
-    protocol = f"/{found['protocol']}" if found["protocol"] else ""
+    if match["address"]:
+        _warn_of_address(entry, match["address"])
+    published, target = match["published"] or "", match["target"]
+    protocol = f"/{match['protocol']}" if match["protocol"] else ""
     if "-" in published and "-" not in target:  # one port of the tasks, published at several
         first, _, last = published.partition("-")
         if not 0 < int(first) <= int(last) <= PORT_MAX:

@@ -28,8 +28,8 @@ def _external(entry: Entry) -> Any:
 
 
 def _addresses(entry: Entry) -> tuple[IPAMConfig, ...]:
-    found = [item.attempt(_address) for item in entry.entries()]
-    return tuple(resource for resource in found if resource is not None)
+    configs = [item.attempt(_address) for item in entry.entries()]
+    return tuple(resource for resource in configs if resource is not None)
 
 
 def _address(entry: Entry) -> IPAMConfig:
@@ -126,8 +126,8 @@ def resource_section(keys: Keys, kind: str) -> Key:
         return {**raw, "entry": entry}
 
     def read(entry: Entry) -> dict[str, Any]:
-        found = {key: child.attempt(read_one) for key, child in entry.named().items()}
-        return {key: raw or {"entry": entry.at(key)} for key, raw in found.items()}
+        resources = {key: child.attempt(read_one) for key, child in entry.named().items()}
+        return {key: raw or {"entry": entry.at(key)} for key, raw in resources.items()}
 
     def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
         result = dict(old)
@@ -146,14 +146,14 @@ def _merge_resource(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]
 
 def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:
     """Return the objects of a kind with their full names."""
-    found = {}
+    resources = {}
     for key, resource in raw.items():
         external = resource.get("external", False)
         full = resource.get("name") or (external if isinstance(external, str) else "")
         full = full or (key if external else f"{stack}_{key}")
         marked = {**resource.get("labels", {}), NAMESPACE: stack}
-        found[key] = SharedResource(full, bool(external), marked, resource, resource["entry"])
-    return found
+        resources[key] = SharedResource(full, bool(external), marked, resource, resource["entry"])
+    return resources
 
 
 def default_network(stack: str, entry: Entry) -> SharedResource:

@@ -54,9 +54,9 @@ def check_stack(stack: Stack, rules: Rules) -> None:
     """Check a stack that was loaded without ``rules``. Raises all that they refuse as one error."""
     notes = Diagnostics({})
     origins = {
-        name: Origin((place,))
-        for (kind, name), place in stack.places.items()
-        if kind == "service" and isinstance(place, Entry)
+        name: Origin((entry,))
+        for (kind, name), entry in stack.places.items()
+        if kind == "service" and isinstance(entry, Entry)
     }
     for error in refusals(stack, rules, origins):
         notes.mistake(error)
@@ -91,12 +91,12 @@ def _payload_errors(
     stack: Stack, kind: Kind, specs: Mapping[str, Any], data: Mapping[str, bytes], rules: Rules
 ) -> Iterator[InvalidArgument]:
     for name, spec in specs.items():
-        place = stack.places.get((kind, name))
+        entry = stack.places.get((kind, name))
         try:
             rules.payload(kind, spec, data.get(name))
         except InvalidArgument as error:
-            if place is not None:
-                yield _with_place(place, error)
+            if entry is not None:
+                yield _with_place(entry, error)
 
 
 def constraint_errors(
@@ -113,14 +113,16 @@ def constraint_errors(
 def _item(origin: Origin, text: str) -> Entry:
     """Return the list's element with this text, in whichever file it is."""
     for entry in reversed(origin.entries):
-        found = Origin((entry,)).find(*CONSTRAINTS)
-        for item in found.entries() if found.value.__class__ is SequenceNode else ():
+        constraints_entry = Origin((entry,)).find(*CONSTRAINTS)
+        for item in (
+            constraints_entry.entries() if constraints_entry.value.__class__ is SequenceNode else ()
+        ):
             if str(item.value) == text:
                 return item
     return origin.find(*CONSTRAINTS)
 
 
-def _with_place(place: Any, error: InvalidArgument) -> InvalidArgument:
+def _with_place(entry: Any, error: InvalidArgument) -> InvalidArgument:
     """Return the error with its place, and with the hint's last line, which says what to do."""
-    located: InvalidArgument = place.refuse(error.message, error.hint.rpartition("\n")[2])
+    located: InvalidArgument = entry.refuse(error.message, error.hint.rpartition("\n")[2])
     return located

@@ -68,33 +68,33 @@ def _image(entry: Entry) -> str:
 
 
 def _ulimits(entry: Entry) -> dict[str, Ulimit]:
-    found = {}
+    ulimits = {}
     for key, child in entry.named().items():
         if child.value.__class__ is ScalarNode:
-            found[key] = Ulimit(key, limit(child), limit(child))
+            ulimits[key] = Ulimit(key, limit(child), limit(child))
             continue
         raw = child.fields({"soft": limit, "hard": limit})
         if len(raw) < 2:
             raise child.refuse("'soft' and 'hard' belong together")
-        found[key] = Ulimit(key, **raw)
-    return found
+        ulimits[key] = Ulimit(key, **raw)
+    return ulimits
 
 
 def hosts(entry: Entry) -> tuple[str, ...]:
     """Return ``IP NAME`` lines from a mapping, or from a list of ``NAME:IP`` or ``NAME=IP``."""
     if entry.value.__class__ is MappingNode:
-        found = [(one, key, text(one)) for key, one in sorted(entry.named().items())]
+        entries = [(one, key, text(one)) for key, one in sorted(entry.named().items())]
     else:
-        found = []
+        entries = []
         for item in entry.entries():
             key, _, address = text(item).partition("=" if "=" in text(item) else ":")
-            found.append((item, key, address))
-    for child, key, address in found:
+            entries.append((item, key, address))
+    for child, key, address in entries:
         if not address or child.is_null:
             child.warn(f"{key!r} has no address, it is ignored", "write NAME:IP")
     return tuple(
         f"{address.removeprefix('[').removesuffix(']')} {key}"
-        for entry, key, address in found
+        for entry, key, address in entries
         if address and not entry.is_null
     )
 
@@ -199,13 +199,13 @@ def _network_use(entry: Entry) -> dict[str, Any]:
 
 
 def _file_uses(entry: Entry) -> tuple[ObjectUse, ...]:
-    found = []
+    uses = []
     for item in entry.entries():
         is_name = item.value.__class__ is ScalarNode
         raw = {"source": text(item)} if is_name else item.attempt(_file_use)
         if raw is not None:
-            found.append(ObjectUse(raw["source"], raw, item))
-    return tuple(found)
+            uses.append(ObjectUse(raw["source"], raw, item))
+    return tuple(uses)
 
 
 def _file_use(entry: Entry) -> dict[str, Any]:

@@ -92,11 +92,11 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         raise origin.find().refuse("'image' is missing", hint)
     wanted = raw.get("deploy", {})
     if "replicas" in wanted and wanted.get("mode", "replicated").startswith("global"):
-        place = origin.find("deploy", "replicas")
-        raise place.refuse(f"replicas cannot be used with mode {wanted['mode']!r}")
+        entry = origin.find("deploy", "replicas")
+        raise entry.refuse(f"replicas cannot be used with mode {wanted['mode']!r}")
     marked = {NAMESPACE: shared.stack}
     added, dropped = _capabilities(raw.get("cap_add", ()), raw.get("cap_drop", ()))
-    found = {
+    keywords = {
         # Keys with the name of a keyword have its meaning, unless they are converted below.
         **{name: content for name, content in raw.items() if name in KEYWORDS},
         **deploy.options(wanted),
@@ -126,11 +126,11 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         ),
     }
     if any(key in raw for key in DNS_KEYS):
-        found["dns"] = DNSConfig(*(raw.get(key, ()) for key in DNS_KEYS))
+        keywords["dns"] = DNSConfig(*(raw.get(key, ()) for key in DNS_KEYS))
     if "logging" in raw:
         logging = raw["logging"]
-        found["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
-    options: Any = {key: value for key, value in found.items() if value is not None}
+        keywords["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
+    options: Any = {key: value for key, value in keywords.items() if value is not None}
     spec = service_spec(f"{shared.stack}_{key}", **options)
     return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), wanted))
 
@@ -153,13 +153,13 @@ def _image(written: str, origin: Origin) -> str:
 
 
 def _mounts(raw: Mapping[str, Any], shared: StackContext) -> list[Mount]:
-    found = mounts(raw.get("volumes", ()), shared.volumes, shared.base)
-    for index, mount in enumerate(found if "volume_driver" in raw else ()):
+    all_mounts = mounts(raw.get("volumes", ()), shared.volumes, shared.base)
+    for index, mount in enumerate(all_mounts if "volume_driver" in raw else ()):
         options = mount.volume or VolumeOptions()
         if mount.type is MountType.VOLUME and not options.driver:
             options = attrs.evolve(options, driver=raw["volume_driver"])
-            found[index] = attrs.evolve(mount, volume=options)
-    return found
+            all_mounts[index] = attrs.evolve(mount, volume=options)
+    return all_mounts
 
 
 def _with_swap(task: TaskSpec, raw: Mapping[str, Any]) -> TaskSpec:
@@ -182,18 +182,18 @@ def _as_sent(task: TaskSpec, wanted: Mapping[str, Any]) -> TaskSpec:
 
 def _empty_parts(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names of empty parts that the docker CLI sends."""
-    resources, found = wanted.get("resources", {}), []
+    resources, empty_parts = wanted.get("resources", {}), []
     if "limits" in resources and task.resources.limits == NO_LIMITS:
-        found.append(LIMITS)
+        empty_parts.append(LIMITS)
     if "reservations" in resources and task.resources.reservations == NO_RESOURCES:
-        found.append(RESERVATIONS)
-    if not found and task.resources == NO_REQUIREMENTS:
-        found.append(RESOURCES)
+        empty_parts.append(RESERVATIONS)
+    if not empty_parts and task.resources == NO_REQUIREMENTS:
+        empty_parts.append(RESOURCES)
     if task.placement == NO_PLACEMENT:
-        found.append(PLACEMENT)
+        empty_parts.append(PLACEMENT)
     if wanted.get("restart_policy", {}).get("window") == 0:
-        found.append(WINDOW)
-    return tuple(found)
+        empty_parts.append(WINDOW)
+    return tuple(empty_parts)
 
 
 def _attachments(
@@ -202,48 +202,48 @@ def _attachments(
     """Return the networks by name; the service's own name is the last of its aliases."""
     if service.get("network_mode") == "none":
         return []
-    found = []
+    attachments = []
     uses = service.get("networks") or {DEFAULT_NETWORK: ObjectUse(DEFAULT_NETWORK, {}, entry)}
     for name, use in uses.items():
         if name not in shared.networks:
             use.entry.note(undefined_error("network", name, shared.networks, use.entry))
             continue
         target, raw = shared.networks[name].name, use.raw
-        own = () if target in PREDEFINED_NETWORKS else (key,)
-        found.append(
+        own_alias = () if target in PREDEFINED_NETWORKS else (key,)
+        attachments.append(
             NetworkAttachmentConfig(
                 target=target,
-                aliases=(*raw.get("aliases", ()), *own),
+                aliases=(*raw.get("aliases", ()), *own_alias),
                 driver_options=raw.get("driver_opts", {}),
             )
         )
-    return sorted(found, key=lambda reference: reference.target)
+    return sorted(attachments, key=lambda reference: reference.target)
 
 
 def _files(
     cls: type[R], kind: str, uses: Iterable[ObjectUse], known: Mapping[str, SharedResource]
 ) -> list[R]:
     """Return the references to secrets or configs, by name."""
-    found: dict[str, R] = {}
+    references: dict[str, R] = {}
     for use in uses:
         if use.key not in known:
             use.entry.note(undefined_error(kind, use.key, known, use.entry))
             continue
         more = {key: use.raw[key] for key in ("uid", "gid", "mode") if key in use.raw}
         target = use.raw.get("target", use.key)
-        if target in found:
+        if target in references:
             use.entry.note(use.entry.refuse(f"another {kind} already has the target {target!r}"))
-        found[target] = cls("", known[use.key].name, target, **more)
-    return sorted(found.values(), key=lambda reference: named(reference).name)
+        references[target] = cls("", known[use.key].name, target, **more)
+    return sorted(references.values(), key=lambda reference: named(reference).name)
 
 
 def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
     """Return the configs, with that of a Windows account, which is not a file."""
-    found = _files(ConfigReference, "config", raw.get("configs", ()), known)
+    references = _files(ConfigReference, "config", raw.get("configs", ()), known)
     account = raw.get("credential_spec", {}).get("config")
     if account in known:
-        found.append(ConfigReference("", known[account].name, runtime=True))
-    return sorted(found, key=lambda config: config.config_name)
+        references.append(ConfigReference("", known[account].name, runtime=True))
+    return sorted(references, key=lambda config: config.config_name)
 
 
 def _credentials(
@@ -252,13 +252,13 @@ def _credentials(
     account = raw.get("credential_spec")
     if not account:
         return None
-    place = origin.find("credential_spec")
+    entry = origin.find("credential_spec")
     if len(account) > 1:
-        raise place.refuse("only one of 'config', 'file' and 'registry' can be given")
+        raise entry.refuse("only one of 'config', 'file' and 'registry' can be given")
     if "config" not in account:
         return CredentialSpec(**account)
     if account["config"] not in configs:
-        raise undefined_error("config", account["config"], configs, place)
+        raise undefined_error("config", account["config"], configs, entry)
     return CredentialSpec(config=configs[account["config"]].name)
 
 

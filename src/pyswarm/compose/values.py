@@ -30,16 +30,20 @@ def split_words(text: str) -> tuple[str, ...]:
     next character literally, also in double quotes (``"\n"`` is ``n``); ``#`` begins a comment.
     Raises ``InvalidArgument`` for an open quote."""
     words: list[str] = []
-    is_open, place = False, 0  # whether the last word continues
-    while place < len(text):
-        if not is_open and text[place] == "#":
-            place = _line.match(text, place).end()  # type: ignore[union-attr]
+    is_open, position = False, 0  # whether the last word continues
+    while position < len(text):
+        if not is_open and text[position] == "#":
+            position = _line.match(text, position).end()  # type: ignore[union-attr]
             continue
-        part = _part.match(text, place)
+        part = _part.match(text, position)
         if part is None:
-            what = "a backslash at its end" if text[place] == "\\" else f"an open {text[place]}"
-            raise InvalidArgument(f"the command has {what}", hint="a list of words needs no quotes")
-        place = part.end()
+            message = (
+                "a backslash at its end" if text[position] == "\\" else f"an open {text[position]}"
+            )
+            raise InvalidArgument(
+                f"the command has {message}", hint="a list of words needs no quotes"
+            )
+        position = part.end()
         if part["space"]:
             is_open = False
             continue
@@ -68,8 +72,8 @@ def text(entry: Entry) -> str:
 def _scalar(entry: Entry) -> ScalarNode:
     """Return the text or number here. Other values may hold a secret, and are not shown."""
     if entry.value.__class__ is not ScalarNode:
-        found = "a mapping" if entry.value.__class__ is MappingNode else "a list"
-        raise entry.refuse(f"expected a string, not {found}")
+        description = "a mapping" if entry.value.__class__ is MappingNode else "a list"
+        raise entry.refuse(f"expected a string, not {description}")
     node: ScalarNode = entry.value
     return node
 
@@ -100,11 +104,11 @@ def go_float(value: float) -> str:
     """Format a float like Go's ``%v``: with an exponent below 1e-4 and from 1e6 on."""
     digits, _, exponent = f"{value!r}".partition("e")
     sign = "-" if digits.startswith("-") else ""
-    whole, _, part = digits.lstrip("-").partition(".")
+    integer_digits, _, part = digits.lstrip("-").partition(".")
     part = "" if part == "0" else part
-    shift = len(whole) + int(exponent or 0)  # where the point is, from the first digit
-    digits = (whole + part).lstrip("0")
-    shift -= len(whole + part) - len(digits)
+    shift = len(integer_digits) + int(exponent or 0)  # where the point is, from the first digit
+    digits = (integer_digits + part).lstrip("0")
+    shift -= len(integer_digits + part) - len(digits)
     digits = digits.rstrip("0")
     if not digits:
         return f"{sign}0"
@@ -121,11 +125,11 @@ def pairs(entry: Entry) -> dict[str, str | None]:
     """Read a mapping, or a list of ``KEY=VALUE``. The value is None if it is missing."""
     if entry.value.__class__ is MappingNode:
         return {key: go_string(value) for key, value in entry.named().items()}
-    found: dict[str, str | None] = {}
+    values: dict[str, str | None] = {}
     for item in entry.entries():
         key, sign, value = (go_string(item) or "").partition("=")
-        found[key] = value if sign else None
-    return found
+        values[key] = value if sign else None
+    return values
 
 
 def labels(entry: Entry) -> dict[str, str]:
@@ -189,10 +193,10 @@ def ratio(entry: Entry) -> float:
 
 def seconds(entry: Entry) -> float:
     """Read a duration: ``1m30s``."""
-    found = parse_duration(text(entry))
-    if found < 0:
+    duration = parse_duration(text(entry))
+    if duration < 0:
         raise entry.wrong("a duration from 0 on")
-    return found
+    return duration
 
 
 def size(entry: Entry) -> int:

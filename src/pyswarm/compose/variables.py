@@ -69,17 +69,17 @@ class Variables:
         """Replace all variables, but in a default (``depth`` > 0) only those in braces."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
-            found = _dollar.match(text, at)
-            assert found is not None
+            match = _dollar.match(text, at)
+            assert match is not None
             parts.append(text[done:at])
-            if found["braced"]:
-                part, done = self._substitute_braced(text, found, depth, warn)
+            if match["braced"]:
+                part, done = self._substitute_braced(text, match, depth, warn)
             elif depth and not self._is_compose:
                 part, done = "$", at + 1
-            elif found["escaped"]:
-                part, done = "$", found.end()
-            elif found["name"]:
-                part, done = self._substitute_unbraced(text, found, warn), found.end()
+            elif match["escaped"]:
+                part, done = "$", match.end()
+            elif match["name"]:
+                part, done = self._substitute_unbraced(text, match, warn), match.end()
             elif self._is_compose and not text.startswith("${", at):
                 part, done = "$", at + 1
             else:
@@ -92,9 +92,9 @@ class Variables:
                 raise InvalidArgument(f"the variables become more than {VALUES_MAX} characters")
         return "".join(parts) + text[done:]
 
-    def _substitute_unbraced(self, text: str, found: re.Match[str], warn: Warn) -> str:
-        name = found["name"]
-        if not self._is_compose and _dropped.match(text, found.end()):
+    def _substitute_unbraced(self, text: str, match: re.Match[str], warn: Warn) -> str:
+        name = match["name"]
+        if not self._is_compose and _dropped.match(text, match.end()):
             warn(f"the docker CLI drops what follows ${name} here", f"write ${{{name}}} for it too")
         return self._value(name, warn)
 
@@ -106,10 +106,10 @@ class Variables:
         return self.env.get(name, "")
 
     def _substitute_braced(
-        self, text: str, found: re.Match[str], depth: int, warn: Warn
+        self, text: str, match: re.Match[str], depth: int, warn: Warn
     ) -> tuple[str, int]:
         """Return the value of ``${name…}``, and its end."""
-        name, operator = found["braced"], _operator.match(text, found.end())
+        name, operator = match["braced"], _operator.match(text, match.end())
         if operator is None:
             hint = "known: ${A}, ${A:-else}, ${A-else}, ${A:?why}, ${A?why}, ${A:+then}, ${A+then}"
             raise InvalidArgument(f"${{{name} is followed by an unknown operator", hint=hint)
@@ -123,8 +123,8 @@ class Variables:
         if is_there:
             return self.env[name], end + 1
         if sign == "?":
-            why = f": {word}" if word else ""
-            raise InvalidArgument(f"required variable {name} is missing a value{why}")
+            suffix = f": {word}" if word else ""
+            raise InvalidArgument(f"required variable {name} is missing a value{suffix}")
         return self._substitute_default(word, depth, warn), end + 1
 
     def _substitute_default(self, word: str, depth: int, warn: Warn) -> str:
@@ -137,8 +137,8 @@ class Variables:
     def _closing_brace(self, text: str, name: str, start: int) -> int:
         """Return the end of the brace in ``${name``."""
         depth = 1
-        for found in _inner.finditer(text, start):
-            depth += 1 if found[0] != "}" else -1
+        for match in _inner.finditer(text, start):
+            depth += 1 if match[0] != "}" else -1
             if not depth:
-                return found.start()
+                return match.start()
         raise InvalidArgument(f"${{{name} has no }} at its end")

@@ -25,63 +25,63 @@ from pyswarm.model.states import RestartCondition
 RESOURCE_SECTIONS = ("networks", "volumes", "secrets", "configs")
 
 
-def merged_document(found: ProjectFiles) -> dict[str, Any]:
+def merged_document(project: ProjectFiles) -> dict[str, Any]:
     """Return the merged files as plain data."""
     written: dict[str, Any] = {}
     for kind in ("services", *RESOURCE_SECTIONS):
         keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
-        resources = found.raw.get(kind, {})
+        resources = project.raw.get(kind, {})
         if resources:
             written[kind] = {
-                name: _section(keys, resource, found) for name, resource in resources.items()
+                name: _section(keys, resource, project) for name, resource in resources.items()
             }
     return written
 
 
-def _section(keys: Keys, raw: Mapping[str, Any], found: ProjectFiles) -> dict[str, Any]:
+def _section(keys: Keys, raw: Mapping[str, Any], project: ProjectFiles) -> dict[str, Any]:
     written = {}
     for name, value in raw.items():
         key = keys.get(name)
         if isinstance(key, Key):
-            written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, found)
+            written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, project)
     if any(_is_conditional(use) for use in raw.get("depends_on", {}).values()):
         conditions = {name: dict(use.raw) for name, use in raw["depends_on"].items()}
         written[f"{OWN_PREFIX}depends_on"] = conditions
     if isinstance(raw.get("external"), str):  # the old form
         written |= {"name": _text(raw["external"]), "external": True}
     if "file" in raw and "template_driver" in keys:
-        written["file"] = _text(found.base.path(raw["file"]))
+        written["file"] = _text(project.base.path(raw["file"]))
     return written
 
 
-def _value(key: Key, value: Any, found: ProjectFiles) -> Any:
+def _value(key: Key, value: Any, project: ProjectFiles) -> Any:
     write = WRITERS_BY_READER.get(key.read)
     if write is not None:
         return write(value)
     if not isinstance(value, Mapping):
-        return _plain(value, found)
+        return _plain(value, project)
     if key.keys and not any(isinstance(item, ObjectUse) for item in value.values()):
-        return _section(key.keys, value, found)
-    return {name: _plain(item, found) for name, item in value.items()}
+        return _section(key.keys, value, project)
+    return {name: _plain(item, project) for name, item in value.items()}
 
 
-def _plain(value: Any, found: ProjectFiles) -> Any:
+def _plain(value: Any, project: ProjectFiles) -> Any:
     if isinstance(value, str):
         return _text(value)
     if isinstance(value, tuple):
-        return [_plain(item, found) for item in value]
+        return [_plain(item, project) for item in value]
     if isinstance(value, Mapping):
-        return {key: _plain(item, found) for key, item in value.items()}
+        return {key: _plain(item, project) for key, item in value.items()}
     if isinstance(value, VolumeUse):
-        written = _section(LONG_SYNTAX, value.raw, found)
+        written = _section(LONG_SYNTAX, value.raw, project)
         if value.raw["type"] == "bind" and "source" in written:
-            written["source"] = _text(found.base.path(value.raw["source"]))
+            written["source"] = _text(project.base.path(value.raw["source"]))
         return written
     if isinstance(value, SecurityOption):
-        path = found.base.path(value.value)
+        path = project.base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, ObjectUse):
-        return {key: _plain(item, found) for key, item in value.raw.items()} or None
+        return {key: _plain(item, project) for key, item in value.raw.items()} or None
     write = WRITERS_BY_TYPE.get(value.__class__)
     return value if write is None else write(value)
 
@@ -104,13 +104,13 @@ def _restart(policy: RestartPolicy) -> str:
 
 
 def _addresses(config: IPAMConfig) -> dict[str, Any]:
-    found = {
+    fields = {
         "subnet": config.subnet,
         "ip_range": config.range,
         "gateway": config.gateway,
         "aux_addresses": dict(config.reserved),
     }
-    return {key: value for key, value in found.items() if value}
+    return {key: value for key, value in fields.items() if value}
 
 
 def _duration(amount: float) -> str:

@@ -135,8 +135,8 @@ class Connection:
         self._pending.pop(number, None)
         if pending.answer is None:
             outcome: Outcome = "not_applied" if pending.sent_at is None else "unknown"
-            if (why := pending.failure) is not None:
-                raise Unavailable(why.message, outcome=outcome, hint=why.hint)
+            if (reason := pending.failure) is not None:
+                raise Unavailable(reason.message, outcome=outcome, hint=reason.hint)
             hint = "connect again" if self._is_closed else "retry when the node runs again"
             raise Unavailable(self._lost, outcome=outcome, hint=hint)
         op, _, *content = pending.answer

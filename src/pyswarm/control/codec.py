@@ -72,13 +72,13 @@ class Wire:
         if isinstance(value, Enum):
             return ["e", type(value).__name__, value.value]
         if type(value).__name__ == "Change" and isinstance(value, core.Change):
-            whole = [
+            parts = [
                 value.kind,
                 without_secrets(value.old),
                 without_secrets(value.new),
                 value.because,
             ]
-            return ["change", [self.encode(part) for part in whole]]
+            return ["change", [self.encode(part) for part in parts]]
         if isinstance(value, (set, frozenset)):
             value = sorted(value, key=str)
         if isinstance(value, (list, tuple)):
@@ -202,14 +202,14 @@ class Wire:
             raise InvalidArgument(
                 f"{name} has fields that this daemon does not know", hint="upgrade the daemon"
             )
-        given = {}
+        arguments = {}
         for field, value in zip(fields, values, strict=False):  # an older peer sends fewer
-            given[field.alias] = FrozenDict(value) if isinstance(value, dict) else value
+            arguments[field.alias] = FrozenDict(value) if isinstance(value, dict) else value
         if not hasattr(cls, "__attrs_init__"):
-            return cls(**given)
-        made = cls.__new__(cls)  # its public constructor takes other arguments
-        made.__attrs_init__(**given)
-        return made
+            return cls(**arguments)
+        instance = cls.__new__(cls)  # its public constructor takes other arguments
+        instance.__attrs_init__(**arguments)
+        return instance
 
 
 def _default(field: Any) -> Any:

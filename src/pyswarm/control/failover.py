@@ -176,12 +176,12 @@ class Failover:
         """Return a replica that has a leader. Unless it is to replace the one at ``instead_of``, a
         replica without a leader is the second choice: it can report its state."""
         self._reasons = {}
-        found: list[_Replica] = []
+        replicas: list[_Replica] = []
         best = None
 
         async def attempt(address: HostPort, finished: trio.Event) -> None:
             if (replica := await self._connect(address)) is not None:
-                found.append(replica)
+                replicas.append(replica)
                 if replica.description.has_leader:
                     nursery.cancel_scope.cancel()
             finished.set()
@@ -195,13 +195,13 @@ class Failover:
                         await finished.wait()
             usable = [
                 candidate
-                for candidate in found
+                for candidate in replicas
                 if candidate.description.has_leader or instead_of is None
             ]
             best = max(usable, key=lambda candidate: candidate.description.has_leader, default=None)
             return best
         finally:
-            for replica in found:
+            for replica in replicas:
                 if replica is not best:
                     replica.channel.close()
 
@@ -265,7 +265,7 @@ class Failover:
 
     def _check_secret(self) -> None:
         if peers := sorted(
-            address for address, why in self._reasons.items() if why == WRONG_SECRET
+            address for address, reason in self._reasons.items() if reason == WRONG_SECRET
         ):
             raise WrongSecret(
                 f"the replicas at {', '.join(peers)} do not accept this secret",
@@ -275,7 +275,7 @@ class Failover:
             )
 
     def _unreachable(self) -> PeerUnreachable:
-        reasons = "; ".join(f"{addr}: {why}" for addr, why in sorted(self._reasons.items()))
+        reasons = "; ".join(f"{addr}: {reason}" for addr, reason in sorted(self._reasons.items()))
         return PeerUnreachable(
             f"no replica answers at {self.url} ({reasons})",
             hint="check that the replicas run, and that this host can reach their port",

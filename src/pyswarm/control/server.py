@@ -273,9 +273,9 @@ class _ClientSession:
             if not isinstance(scope, RequestScope):
                 raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
             wire = wire.with_handles(partial(self._handle, scope=scope))
-        thing, method = self._resolve(target, method_name, own, scope)
+        api_object, method = self._resolve(target, method_name, own, scope)
         value = await method(*wire.decode(args), **wire.decode(kwargs))
-        state = self._wire.encode(thing) if isinstance(thing, Handle) else None
+        state = self._wire.encode(api_object) if isinstance(api_object, Handle) else None
         return [await self._encode(value), state, self._changed_description()]
 
     def _open(self, number: int, call_fields: list[Any]) -> Exception | None:
@@ -285,8 +285,8 @@ class _ClientSession:
         each other.
         """
         try:
-            target, method_name, own, args, kwargs = call_fields
-            _, method = self._resolve(target, method_name, own)
+            target, method_name, state, args, kwargs = call_fields
+            _, method = self._resolve(target, method_name, state)
             options = self._wire.decode(kwargs)
             wants_all_events = method_name == "events" and options.get("kinds") is None
             if wants_all_events and self._wire.peer_format < 3:
@@ -316,7 +316,7 @@ class _ClientSession:
         return [[self._wire.encode(item) for item in items]]
 
     def _resolve(
-        self, target: Any, name: Any, own: Any, scope: RequestScope | None = None
+        self, target: Any, name: Any, state: Any, scope: RequestScope | None = None
     ) -> tuple[Any, Callable[..., Any]]:
         """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
         if either is unknown, and the reason if this node cannot answer for the swarm."""
@@ -332,16 +332,16 @@ class _ClientSession:
         if operation is None:
             raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
         if target == host_target:
-            thing: Any = self._host_methods
+            api_object: Any = self._host_methods
         elif has_state(cls):
-            thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)
-            if not isinstance(thing, cls):
+            api_object = self._wire.with_handles(partial(self._handle, scope=scope)).decode(state)
+            if not isinstance(api_object, cls):
                 raise InvalidArgument(f"a method of a {target} needs a handle of one")
         else:
             member = (self._host.node() if operation.on_workers else None) or self._host.member()
             member = member if scope is None else member.scoped(scope)
-            thing = self._make_cluster(member) if target == "cluster" else cls(member)
-        return thing, getattr(thing, name)
+            api_object = self._make_cluster(member) if target == "cluster" else cls(member)
+        return api_object, getattr(api_object, name)
 
     def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
         cls: Any = target_class(target)
@@ -374,8 +374,8 @@ class _ClientSession:
         member = self._host.node()
         if member is None:
             return None
-        own: Node = own_node(member).value
+        own_value: Node = own_node(member).value
         return [
             *(member.node_id, member.addr, member.is_manager, member.is_leader),
-            self._wire.encode(own),
+            self._wire.encode(own_value),
         ]

@@ -124,9 +124,9 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
     """Check all addresses of the Engine API, and return those that are not read-only, with the one
     for ``pyswarm exec`` and for tasks that mount Docker's socket. Raises ``InvalidArgument``."""
     tls = config.tls is not None
-    places = [parse_address(address, tls=tls) for address in config.addresses]
+    endpoints = [parse_address(address, tls=tls) for address in config.addresses]
     read_only_places = [parse_address(address, tls=tls) for address in config.read_only_addresses]
-    if tls and all(place.path for place in (*places, *read_only_places)):
+    if tls and all(endpoint.path for endpoint in (*endpoints, *read_only_places)):
         raise InvalidArgument(
             "TLS applies only to tcp:// addresses of the Engine API, but none was given",
             hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",

@@ -119,16 +119,16 @@ class NetworkAttachments:
         old = self._resolvers.get(container_id)
         if old is not None and old.is_in(namespace) and old.settings == (asker, resolv_conf):
             return
-        own = fork.close_on_fork(os.dup(namespace))
+        descriptor = fork.close_on_fork(os.dup(namespace))
         try:
             with trio.CancelScope(shield=True):
-                run = partial(self._networks.run_in_namespace, own)
+                run = partial(self._networks.run_in_namespace, descriptor)
                 sockets, forwarder = await redirect(resolv_conf, run)
         except OSError as error:
-            fork.close(own)
+            fork.close(descriptor)
             raise TaskFailed(f"cannot serve DNS to the container: {error}") from error
         serving = self._names.serve_asker(asker, sockets, forwarder)
-        self._resolvers[container_id] = _Resolver(own, (asker, resolv_conf), serving)
+        self._resolvers[container_id] = _Resolver(descriptor, (asker, resolv_conf), serving)
         if old is not None:
             old.serving.cancel()
             await self._networks.close_namespace(old.namespace)

@@ -49,9 +49,9 @@ def own_address(task_id: str) -> str:
 
 def is_own_address(address: str) -> bool:
     """Return whether :func:`own_address` returns such an address."""
-    found = ip_address(address)
-    own = found.version == 4 and int(found) >> OWN_BITS == OWN_NETWORK >> OWN_BITS
-    return own or is_of_network(address)
+    parsed = ip_address(address)
+    in_range = parsed.version == 4 and int(parsed) >> OWN_BITS == OWN_NETWORK >> OWN_BITS
+    return in_range or is_of_network(address)
 
 
 def port_name(port: PortConfig) -> str:
@@ -80,9 +80,11 @@ class HostPorts:
             env = {port_name(port): str(self._free_port(port.protocol)) for port in forwarded}
             self._by_task[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
         container = task.spec.container
-        own = parse_environment(container.env) if container is not None else {}
+        service_env = parse_environment(container.env) if container is not None else {}
         return {
-            name: assigned for name, assigned in self._by_task[task.id].items() if name not in own
+            name: assigned
+            for name, assigned in self._by_task[task.id].items()
+            if name not in service_env
         }
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
@@ -122,12 +124,14 @@ def _unnumbered_ports(task: TaskContext) -> list[PortConfig]:
     """Return the host-mode ports whose number is left to the node, unless the service sets their
     variable itself."""
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
-    own = parse_environment(task.container.env)
+    service_env = parse_environment(task.container.env)
     return [
         port
         for port in ports
         if port.publish_mode is PublishMode.HOST
-        and not (port.published_port or port.protocol is Protocol.SCTP or port_name(port) in own)
+        and not (
+            port.published_port or port.protocol is Protocol.SCTP or port_name(port) in service_env
+        )
     ]
 
 
@@ -161,8 +165,8 @@ def find_address_in_namespace(
     """Like :func:`find_address`, for a task with a network namespace of its own, which its host
     reaches at ``address``. A program that listens only at the loopback address cannot be reached
     there, which is the task's choice."""
-    found = find_address(pids, task, wanted)
-    return (address, found[1]) if found is not None else None
+    address_found = find_address(pids, task, wanted)
+    return (address, address_found[1]) if address_found is not None else None
 
 
 def find_address(
@@ -177,18 +181,18 @@ def find_address(
     number, protocol = wanted
     env = task.env
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
-    own = [p for p in ports if p.target_port == number and str(p.protocol) == protocol]
+    matching = [p for p in ports if p.target_port == number and str(p.protocol) == protocol]
     named = env.get(f"PYSWARM_PORT_{number}_{protocol.upper()}", "")
     assigned = int(named) if named.isdecimal() else number
     if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
         return "127.0.0.1", assigned
     candidates = dict.fromkeys(
-        filter(None, (assigned, number, *(port.published_port for port in own)))
+        filter(None, (assigned, number, *(port.published_port for port in matching)))
     )
-    found = listening(pids, protocol, candidates)
+    sockets = listening(pids, protocol, candidates)
     address = env.get(ADDRESS, "")
     for port in candidates:
-        hosts = [host for host, at in found if at == port]
+        hosts = [host for host, at in sockets if at == port]
         if address in hosts:
             return address, port
         if hosts and (is_alone or port == assigned):

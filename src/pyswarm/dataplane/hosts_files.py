@@ -363,9 +363,11 @@ class TaskNames:
 
     def _variables(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables, except those that the service sets itself."""
-        own = parse_environment(task.container.env)
+        service_env = parse_environment(task.container.env)
         return {
-            name: setting for name, setting in self._entries[task.id].env.items() if name not in own
+            name: setting
+            for name, setting in self._entries[task.id].env.items()
+            if name not in service_env
         }
 
     def _address(self, task: Task) -> str:
@@ -375,8 +377,8 @@ class TaskNames:
             network = self.names.view.networks.get(attachment.network_id)
             for address in attachment.addresses if network is not None else ():
                 assert network is not None
-                if found := loopback_of(network.network, address.partition("/")[0]):
-                    return found
+                if loopback := loopback_of(network.network, address.partition("/")[0]):
+                    return loopback
         return ""
 
     def _add_entry(self, task: TaskContext, asker: Asker) -> _TaskEntry:
@@ -413,18 +415,18 @@ def open_dns_sockets(
     """Open sockets for a DNS server at ``address``, UDP first, at the port ``wanted`` if possible;
     return none if the host does not have the address. ``make`` creates a socket of a given type."""
     for port in (wanted, *[0] * 8):
-        made: list[socket.socket] = []
+        sockets: list[socket.socket] = []
         try:
             for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
-                made.append(make(kind))
+                sockets.append(make(kind))
                 if kind == socket.SOCK_STREAM:  # an earlier node's connections may linger
-                    made[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                made[-1].bind((address, port))
-                port = made[-1].getsockname()[1]
-            made[-1].listen()
-            return made
+                    sockets[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sockets[-1].bind((address, port))
+                port = sockets[-1].getsockname()[1]
+            sockets[-1].listen()
+            return sockets
         except OSError:
-            for sock in made:
+            for sock in sockets:
                 sock.close()
     return []
 

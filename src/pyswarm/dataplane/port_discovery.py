@@ -69,12 +69,12 @@ def _bind_error(port: PortConfig) -> str:
         try:
             probe.bind(("", port.target_port))
         except PermissionError:
-            why = f"only root may listen on port {port.target_port} of its host"
+            reason = f"only root may listen on port {port.target_port} of its host"
         except OSError:
-            why = f"port {port.target_port} is in use on its host"
+            reason = f"port {port.target_port} is in use on its host"
         else:
             return ""
-    return f"{why}, {port_name(port)} has a free one"
+    return f"{reason}, {port_name(port)} has a free one"
 
 
 @attrs.define(eq=False)
@@ -134,8 +134,8 @@ class PortWatcher:
                 if watch.executor is not None:
                     watch.pids = await watch.executor.processes(watch.task.id)
                 live.append(watch)
-        found = await trio.to_thread.run_sync(_sockets, live) if live else []
-        for watch, sockets in zip(live, found, strict=True):
+        sockets_by_task = await trio.to_thread.run_sync(_sockets, live) if live else []
+        for watch, sockets in zip(live, sockets_by_task, strict=True):
             if sockets != watch.sockets and watch.task.id in self._watches:
                 watch.sockets = sockets
                 ports = own_ports(sockets, watch.task)
@@ -152,10 +152,12 @@ def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
     for protocol in PROTOCOLS if addresses else ():
         try:
             wanted = addresses if len(addresses) <= FILTERED_MAX else [""]
-            found = [end for watched in wanted for end in listeners(str(protocol), watched)]
+            listening_sockets = [
+                end for watched in wanted for end in listeners(str(protocol), watched)
+            ]
         except OSError:
-            found = listening((os.getpid(),), str(protocol))
-        for host, port in found:
+            listening_sockets = listening((os.getpid(),), str(protocol))
+        for host, port in listening_sockets:
             at.setdefault(host, []).append((protocol, host, port))
     return [
         at.get(watch.task.env.get(ADDRESS, ""), ())
@@ -169,19 +171,21 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
     """Return the ports at which other tasks can reach these sockets of a task. A port has the name
     :data:`WIDE` if it listens at all addresses, and the mode ``ingress`` if it stands for a free
     port that the task was given."""
-    found = {}
-    given = _assigned_ports(task)
+    by_port = {}
+    assigned = _assigned_ports(task)
     for protocol, host, port in sockets:
         is_wide = host in WILDCARD_ADDRESSES
         is_own = is_wide or host == task.env.get(ADDRESS)
         if not is_own or f"{host}:{port}" == task.env.get(DNS):
             continue  # the DNS server is the node's
-        if (meant := given.get((protocol, port))) is not None:
-            found[protocol, meant] = PortConfig(meant, 0, protocol, PublishMode.INGRESS)
+        if (meant := assigned.get((protocol, port))) is not None:
+            by_port[protocol, meant] = PortConfig(meant, 0, protocol, PublishMode.INGRESS)
         elif protocol is Protocol.TCP or port < EPHEMERAL:
-            own = PortConfig(port, 0, protocol, PublishMode.HOST, name=WIDE if is_wide else "")
-            found.setdefault((protocol, port), own)
-    return tuple(sorted(found.values(), key=lambda port: (port.target_port, str(port.protocol))))
+            port_config = PortConfig(
+                port, 0, protocol, PublishMode.HOST, name=WIDE if is_wide else ""
+            )
+            by_port.setdefault((protocol, port), port_config)
+    return tuple(sorted(by_port.values(), key=lambda port: (port.target_port, str(port.protocol))))
 
 
 def _assigned_ports(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:

@@ -197,10 +197,10 @@ class ExecutorBridge:
     async def _run(
         self, effect: Perform, pending: dict[Operation, _Pending], before: list[_Pending]
     ) -> None:
-        own = pending[effect.operation]
+        running = pending[effect.operation]
         answer: OperationDone | None = None
         try:
-            with own.scope:
+            with running.scope:
                 for other in before:
                     await other.ended.wait()
                 answer = await self._complete(effect)
@@ -208,7 +208,7 @@ class ExecutorBridge:
             del pending[effect.operation]
             if not pending:
                 self._pending.pop(effect.task.id, None)
-            own.ended.set()
+            running.ended.set()
         if answer is not None:
             self.task_times.note(answer)
             self._post(answer)

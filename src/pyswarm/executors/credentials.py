@@ -41,8 +41,8 @@ def find_user(text: str, groups: Sequence[str] = ()) -> User:
         extra += os.getgrouplist(entry.pw_name, gid)
     if os.geteuid() != 0:
         if (uid, gid) != (os.geteuid(), os.getegid()) or groups:
-            what = f"become user {text}" if text else f"be in groups {', '.join(groups)}"
-            raise TaskRejected(f"unable to {what}: this node does not run as root")
+            action = f"become user {text}" if text else f"be in groups {', '.join(groups)}"
+            raise TaskRejected(f"unable to {action}: this node does not run as root")
         return User(home=entry.pw_dir if entry else "/")
     return User(uid, gid, tuple(dict.fromkeys(extra)), entry.pw_dir if entry else "/")
 
@@ -78,13 +78,15 @@ def find_gid(name: str) -> int:
 
 def rlimits(ulimits: Iterable[Ulimit]) -> tuple[tuple[int, int, int], ...]:
     """Return each limit as (number, soft, hard) for the operating system; -1 is unlimited."""
-    found = []
+    limits = []
     for limit in ulimits:
         number = getattr(resource, f"RLIMIT_{limit.name.upper()}", None)
         if not isinstance(number, int):
             raise TaskRejected(f"invalid ulimit type: {limit.name}")
         if limit.hard >= 0 and not 0 <= limit.soft <= limit.hard:
-            what = f"{limit.soft} > {limit.hard}"
-            raise TaskRejected(f"ulimit {limit.name}: soft limit must not be above hard: {what}")
-        found.append((number, limit.soft, limit.hard))
-    return tuple(found)
+            comparison = f"{limit.soft} > {limit.hard}"
+            raise TaskRejected(
+                f"ulimit {limit.name}: soft limit must not be above hard: {comparison}"
+            )
+        limits.append((number, limit.soft, limit.hard))
+    return tuple(limits)

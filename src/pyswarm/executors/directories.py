@@ -120,8 +120,8 @@ class Directories:
 
     def all_live(self) -> dict[str, Path]:
         """Return the live directories by task id."""
-        found = (self.state_dir / LIVE).glob("*/") if self.state_dir is not None else ()
-        return {path.name: path for path in found}
+        live_directories = (self.state_dir / LIVE).glob("*/") if self.state_dir is not None else ()
+        return {path.name: path for path in live_directories}
 
     def resume_secrets(self, root: Path, running: Container[str]) -> None:
         """Keep secrets in ``root`` again, and remove those of tasks that do not run.
@@ -191,18 +191,18 @@ class Directories:
 
     def secret_roots(self) -> list[Path]:
         """Return the directories with the secrets of this node and of others in the same place."""
-        own = self.memory_root()  # a directory must exist before it can be hidden
-        found = [own]
-        for path in own.parent.glob(PREFIX + "*"):
+        own_root = self.memory_root()  # a directory must exist before it can be hidden
+        roots = [own_root]
+        for path in own_root.parent.glob(PREFIX + "*"):
             with suppress(OSError):
                 info = path.lstat()
                 if stat.S_ISDIR(info.st_mode) and os.geteuid() in (0, info.st_uid):
-                    found.append(path)
+                    roots.append(path)
         if self._live_restore:  # a supervisor reveals its task's environment to any client
             self.data_roots()  # Landlock can only allow what exists beside a hidden directory
             make_directory(self.root / LIVE, 0o700)
-            found.append(self.root / LIVE)
-        return found
+            roots.append(self.root / LIVE)
+        return roots
 
     def data_roots(self) -> list[Path]:
         """Return the directories with the files, logs and volumes of all tasks."""
@@ -243,9 +243,9 @@ class Directories:
     def memory_root(self) -> Path:
         """Return the directory with the secrets of all tasks, which is created if necessary."""
         if self._memory is None:
-            place = next(filter(is_memory, self._places), None)
-            self._is_on_disk = place is None
-            self._memory = TemporaryDirectory(place or self.root, is_shared=self._live_restore)
+            directory = next(filter(is_memory, self._places), None)
+            self._is_on_disk = directory is None
+            self._memory = TemporaryDirectory(directory or self.root, is_shared=self._live_restore)
         return self._memory.ensure()
 
     def _files_of(self, task_id: str, user: User) -> Path:
@@ -265,8 +265,8 @@ class Directories:
 
 def sweep_host() -> None:
     """Remove the temporary directories that no node and no surviving task needs."""
-    for place in (MEMORY_PLACE, temporary_place(), *_tmpfs_candidates()):
-        sweep(place)
+    for directory in (MEMORY_PLACE, temporary_place(), *_tmpfs_candidates()):
+        sweep(directory)
 
 
 def _tmpfs_candidates() -> list[Path]:
@@ -275,14 +275,14 @@ def _tmpfs_candidates() -> list[Path]:
     return [Path(f"/run/user/{os.geteuid()}"), *([Path("/dev")] if os.geteuid() == 0 else [])]
 
 
-def is_memory(place: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
-    """Return whether files in ``place`` stay in memory, and may be written."""
+def is_memory(directory: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
+    """Return whether files in ``directory`` stay in memory, and may be written."""
     try:
         lines = mounts.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:
         return False
-    kinds = [line.split()[2] for line in lines if line.split()[1:2] == [str(place)]]
-    return kinds[-1:] in (["tmpfs"], ["ramfs"], ["devtmpfs"]) and os.access(place, os.W_OK)
+    kinds = [line.split()[2] for line in lines if line.split()[1:2] == [str(directory)]]
+    return kinds[-1:] in (["tmpfs"], ["ramfs"], ["devtmpfs"]) and os.access(directory, os.W_OK)
 
 
 def native_path(text: str) -> str:

@@ -73,7 +73,7 @@ def _names(cls: type, prefix: str, parts: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _table(groups: Mapping[Support, str]) -> Mapping[str, Support]:
-    return {name: how for how, text in groups.items() for name in text.split()}
+    return {name: support for support, text in groups.items() for name in text.split()}
 
 
 PROCESSES = _table(
@@ -159,7 +159,8 @@ def as_ordinary_user(table: Mapping[str, Support]) -> Mapping[str, Support]:
     """Return the table for a non-root user: limits are ignored, and other root-only fields are
     rejected."""
     return {
-        name: _without_root(name) if how is Support.AS_ROOT else how for name, how in table.items()
+        name: _without_root(name) if support is Support.AS_ROOT else support
+        for name, support in table.items()
     }
 
 
@@ -183,10 +184,10 @@ def reject_unsupported(
     for entry in container.env:
         if entry.startswith("="):
             raise TaskRejected(f"invalid environment variable: {entry}")
-    for name, how in table.items():
-        if how is Support.REJECTED and _is_requested(container, name):
+    for name, support in table.items():
+        if support is Support.REJECTED and _is_requested(container, name):
             raise TaskRejected(f"{name} is not supported by this node's executor")
-        if how is Support.AS_ROOT and not confined and _is_requested(container, name):
+        if support is Support.AS_ROOT and not confined and _is_requested(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 
 
@@ -200,10 +201,10 @@ def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     if path[0] == "resources" or value is None:
         return
     field = next(field for field in attrs.fields(type(value)) if field.name == path[0])
-    found = getattr(value, path[0])
+    field_value = getattr(value, path[0])
     if len(path) == 1:
-        if found != field.default and found:
-            yield found
+        if field_value != field.default and field_value:
+            yield field_value
         return
-    for item in found if isinstance(found, tuple) else (found,):
+    for item in field_value if isinstance(field_value, tuple) else (field_value,):
         yield from _requested_values(item, path[1:])

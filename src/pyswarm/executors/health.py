@@ -115,8 +115,12 @@ class HealthWatch:
         if container is None or not self._can_probe:
             return None
         if container.healthcheck is None and self._images is not None:
-            own = self._images.image_healthcheck(container.image)
-            container = container if own is None else attrs.evolve(container, healthcheck=own)
+            image_check = self._images.image_healthcheck(container.image)
+            container = (
+                container
+                if image_check is None
+                else attrs.evolve(container, healthcheck=image_check)
+            )
         return healthcheck_of(container)
 
     def _track(self, task: Task, *, healthy: bool) -> Health | None:
@@ -173,20 +177,20 @@ class HealthWatch:
     async def _probe(self, task_id: str, health: Health) -> None:
         await trio.sleep_until(health.due)
         code = TIMEOUT_EXIT_CODE
-        why = f"no answer within {health.timeout:g} s"
+        reason = f"no answer within {health.timeout:g} s"
         with trio.move_on_after(health.timeout):
             try:
-                code, why = await self._probe_once(task_id, health.check)
+                code, reason = await self._probe_once(task_id, health.check)
             except SwarmError as error:
                 logger.info("the health check of task %s cannot be run: %s", task_id, error)
-                code, why = 1, f"it cannot be run: {error}"
-        health.probed(trio.current_time(), code, why)
+                code, reason = 1, f"it cannot be run: {error}"
+        health.probed(trio.current_time(), code, reason)
 
     async def _probe_once(self, task_id: str, check: Healthcheck) -> tuple[int, str]:
         executor = self._executor
         if is_probe(check):
-            why = await self._network_probes.probe(task_id, check)
-            return int(bool(why)), why
+            reason = await self._network_probes.probe(task_id, check)
+            return int(bool(reason)), reason
         assert isinstance(executor, Prober)
         code = await executor.probe(task_id)
         output = executor.probe_output(task_id) if isinstance(executor, ReportsProbeOutput) else ""

@@ -48,12 +48,12 @@ class NetworkProbes:
             return f"nothing listens on port {port}"
         try:
             async with await _connect(*address, self._open_in_router) as stream:
-                why = await _get(stream, address[1], *path) if form == "HTTP" else ""
+                reason = await _get(stream, address[1], *path) if form == "HTTP" else ""
         except (OSError, trio.BrokenResourceError):
             return f"the connection to port {port} failed"
-        if not why:
+        if not reason:
             self._addresses[task_id] = address
-        return why
+        return reason
 
 
 async def _connect(host: str, port: int, open_in_router: OpenSocket | None) -> trio.SocketStream:

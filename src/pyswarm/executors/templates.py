@@ -34,8 +34,8 @@ def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:
             env=parse_environment(container.env),
         )
     except TemplateError as error:
-        what = f"failed to expand templated {source.kind} {source.id}"
-        raise TaskRejected(f"{what}: {error.message}", hint=error.hint) from error
+        message = f"failed to expand templated {source.kind} {source.id}"
+        raise TaskRejected(f"{message}: {error.message}", hint=error.hint) from error
 
 
 def _payloads(context: TaskContext, root: str, targets: Iterable[str]) -> dict[str, bytes]:

@@ -66,10 +66,10 @@ def options_error(options: Mapping[str, str]) -> str:
         if key not in KEYS:
             return f'invalid option: "{key}"'
     if "size" in options:
-        found = _SIZE.fullmatch(options["size"])
-        if found is None:
+        match = _SIZE.fullmatch(options["size"])
+        if match is None:
             return f"invalid size: '{options['size']}'"
-        if found[1].strip("0."):
+        if match[1].strip("0."):
             return "quota size requested but no quota support"
     for key, other in REQUIRED_PAIRS:
         if key in options and other not in options:

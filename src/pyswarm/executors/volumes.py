@@ -99,9 +99,9 @@ class Volumes:
 
     def get(self, name: str) -> Volume:
         """Return an existing volume."""
-        place = self._root / name
+        directory = self._root / name
         try:
-            created = (place / "volume.json").stat().st_mtime
+            created = (directory / "volume.json").stat().st_mtime
         except OSError:
             created = 0.0
         metadata = self._read_metadata(name)
@@ -109,7 +109,7 @@ class Volumes:
             {str(key): str(value) for key, value in metadata.get(what, {}).items()}
             for what in ("labels", "options")
         )
-        path = str(place / "data")
+        path = str(directory / "data")
         return Volume(name, path, labels, created_at=created, options=options)
 
     def _read_metadata(self, name: str) -> dict[str, Any]:
@@ -162,8 +162,8 @@ class Volumes:
 
     def _remove_anonymous(self, of: Callable[[str], bool]) -> None:
         for path in self._root.iterdir() if self._root.is_dir() else ():
-            found = _ANONYMOUS.fullmatch(path.name)
-            if found and of(found[1]):
+            match = _ANONYMOUS.fullmatch(path.name)
+            if match and of(match[1]):
                 remove_tree(path)
 
 

@@ -165,12 +165,12 @@ def data_path_address(text: str) -> str:
     return host
 
 
-def _only_address(found: list[tuple[str, str]]) -> str:
-    if not found:
+def _only_address(candidates: list[tuple[str, str]]) -> str:
+    if not candidates:
         raise InvalidArgument(NO_ADDRESS, hint="specify the address to advertise")
-    if len(found) == 1:
-        return found[0][1]
-    (interface, first), (other, second) = found[:2]
+    if len(candidates) == 1:
+        return candidates[0][1]
+    (interface, first), (other, second) = candidates[:2]
     where = (
         f"on interface {interface} ({first} and {second})"
         if interface == other
@@ -180,7 +180,7 @@ def _only_address(found: list[tuple[str, str]]) -> str:
         "could not choose an IP address to advertise since this system has multiple addresses "
         f"{where}",
         hint="specify the address to advertise",
-        details={"candidates": [address for _, address in found]},
+        details={"candidates": [address for _, address in candidates]},
     )
 
 

@@ -42,25 +42,25 @@ def can_make_namespaces() -> bool:
     return sys.platform == "linux" and os.geteuid() == 0 and bool(effective() >> SYS_ADMIN & 1)
 
 
-def capability_numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
-    """Return the numbers of capabilities. ``what`` names the field in errors."""
-    found: list[int] = []
+def capability_numbers(names: Sequence[str], field_name: str = "CapDrop") -> frozenset[int]:
+    """Return the numbers of capabilities. ``field_name`` names the field in errors."""
+    numbers: list[int] = []
     for name in names:
         short = name.upper().removeprefix("CAP_")
         if short == "ALL":
-            found += range(len(NAMES))
+            numbers += range(len(NAMES))
         elif short in NAMES:
-            found.append(NAMES.index(short))
+            numbers.append(NAMES.index(short))
         else:
-            raise TaskRejected(f'invalid {what}: unknown capability: "CAP_{short}"')
-    return frozenset(found)
+            raise TaskRejected(f'invalid {field_name}: unknown capability: "CAP_{short}"')
+    return frozenset(numbers)
 
 
 def capabilities_to_drop(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
     """Return the node's capabilities that the task must lose. Raises :class:`TaskRejected`."""
     wanted, without = capability_numbers(add, "CapAdd"), capability_numbers(drop)
-    own = effective() if wanted or without else 0
-    missing = sorted(number for number in wanted if not own >> number & 1)
+    held = effective() if wanted or without else 0
+    missing = sorted(number for number in wanted if not held >> number & 1)
     if missing and "ALL" not in (name.upper().removeprefix("CAP_") for name in add):
         raise TaskRejected(f"this node does not have the capability {NAMES[missing[0]]} itself")
-    return tuple(sorted(number for number in without - wanted if own >> number & 1))
+    return tuple(sorted(number for number in without - wanted if held >> number & 1))

@@ -101,8 +101,8 @@ def _install_audit_hook() -> None:
         if event in _AUDIT_EVENTS and _current_report() is not None and not _is_exempt():
             # The other arguments may hold secrets, such as a command line or an environment.
             target = {"socket.connect": 1, "socket.bind": 1, "subprocess.Popen": 0}.get(event)
-            shown = "" if target is None else f"({arguments[target]!r})"
-            raise refuse_real_io(_AUDIT_EVENTS[event], event + shown)
+            arguments_text = "" if target is None else f"({arguments[target]!r})"
+            raise refuse_real_io(_AUDIT_EVENTS[event], event + arguments_text)
 
     sys.addaudithook(audit)
 
@@ -146,15 +146,19 @@ def _with_causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseEx
 
 def _describe_primitive(error: BaseException) -> str:
     """Return the function of asyncio or trio that the application called last, and from where."""
-    name, source, place = None, "", ""
+    name, source, location = None, "", ""
     for frame, line in traceback.walk_tb(error.__traceback__):
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package in ("asyncio", "trio"):
             name = name or f"{package}.{frame.f_code.co_qualname}"
         elif package in ("pyswarm", "outcome"):
-            name, source, place = None, "", ""
+            name, source, location = None, "", ""
         else:
             path = frame.f_code.co_filename
-            name, source, place = None, linecache.getline(path, line).strip(), f" at {path}:{line}"
+            name, source, location = (
+                None,
+                linecache.getline(path, line).strip(),
+                f" at {path}:{line}",
+            )
     # Awaiting a future, such as that of asyncio.gather, leaves no frame of its own.
-    return (name or (f"`{source}`" if source else "an awaited object")) + place
+    return (name or (f"`{source}`" if source else "an awaited object")) + location

@@ -178,11 +178,11 @@ class HttpServer:
             self._second = second
             self._heads.clear()
         key = (answer.status, answer.content_type, answer.headers, len(answer.body))
-        found = self._heads.get(key)
-        if found is None:
+        encoded = self._heads.get(key)
+        if encoded is None:
             head = self.head(answer, len(answer.body))
-            found = self._heads[key] = written(writer, head)
-        return found
+            encoded = self._heads[key] = written(writer, head)
+        return encoded
 
     def kept_head(self, answer: Response) -> bytes | None:
         """Return the same head if it was already encoded within this second."""
@@ -287,16 +287,16 @@ class _Connection:
     async def _serve_request(self) -> bool:
         """Read and answer a request; return whether another one may follow."""
         try:
-            found = await self._read_request()
+            received = await self._read_request()
         except h11.RemoteProtocolError as problem:
             await self._refuse(problem.error_status_hint, str(problem))
             return False
         except TooLarge as problem:
             await self._refuse(problem.status, str(problem))
             return False
-        if found is None:
+        if received is None:
             return False
-        head, body = found
+        head, body = received
         if head.method == "CONNECT":
             await self._refuse(400, "this is not a proxy")
             return False

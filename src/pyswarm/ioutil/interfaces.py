@@ -43,10 +43,10 @@ class Interface:
 
     def usable(self, version: int) -> tuple[str, ...]:
         """Return the addresses of IP ``version`` for other hosts, without link-local ones."""
-        found = [ipaddress.ip_address(address) for address in self.addresses]
+        parsed = [ipaddress.ip_address(address) for address in self.addresses]
         return tuple(
             str(address)
-            for address in found
+            for address in parsed
             if address.version == version and not address.is_link_local
         )
 
@@ -62,11 +62,11 @@ def interfaces() -> tuple[Interface, ...]:
             addresses = list(_dump(kernel, _GET_ADDRESS, _NEW_ADDRESS, _ADDRESS))
     except OSError:
         return ()
-    found: dict[int, list[str]] = {}
+    addresses_by_index: dict[int, list[str]] = {}
     for (family, _, _, _, index), has in addresses:
         packed = has.get(_LOCAL_ADDRESS, has.get(_REMOTE_ADDRESS))
         if packed is not None and family in (socket.AF_INET, socket.AF_INET6):
-            found.setdefault(index, []).append(socket.inet_ntop(family, packed))
+            addresses_by_index.setdefault(index, []).append(socket.inet_ntop(family, packed))
     return tuple(
         Interface(
             name=has[_LINK_NAME].rstrip(b"\0").decode(errors="replace"),
@@ -76,7 +76,7 @@ def interfaces() -> tuple[Interface, ...]:
             .get(_LINK_INFO_KIND, b"")
             .strip(b"\0")
             .decode(),
-            addresses=tuple(found.get(index, ())),
+            addresses=tuple(addresses_by_index.get(index, ())),
         )
         for (_, _, index, flags, _), has in links
     )
@@ -104,14 +104,14 @@ def _dump(
 
 
 def _attributes(data: bytes) -> dict[int, bytes]:
-    found: dict[int, bytes] = {}
+    attributes: dict[int, bytes] = {}
     while len(data) >= _ATTRIBUTE.size:
         length, type = _ATTRIBUTE.unpack_from(data)
         if length < _ATTRIBUTE.size:
             break
-        found[type & _ATTRIBUTE_MASK] = data[_ATTRIBUTE.size : length]
+        attributes[type & _ATTRIBUTE_MASK] = data[_ATTRIBUTE.size : length]
         data = data[_aligned(length) :]
-    return found
+    return attributes
 
 
 def _aligned(length: int) -> int:

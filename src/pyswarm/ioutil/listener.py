@@ -194,10 +194,10 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
             try:
                 sock = _open(address)
             except OSError as problem:
-                why = f"cannot listen at {address}: {problem.strerror or problem}"
+                reason = f"cannot listen at {address}: {problem.strerror or problem}"
                 if problem.errno == errno.EADDRINUSE:
-                    raise AlreadyExists(why) from None
-                raise Unavailable(why) from None
+                    raise AlreadyExists(reason) from None
+                raise Unavailable(reason) from None
             stack.callback(_close, sock, address.path)
             if address.path:
                 stack.enter_context(private(address.path))

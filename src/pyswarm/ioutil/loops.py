@@ -144,11 +144,11 @@ class Loop(ABC):
         ends first.
         """
         check_not_forked(self._pid)
-        here = current_loop()
-        if here is self:
+        caller_loop = current_loop()
+        if caller_loop is self:
             return await function(*args)
         call = Call(function, args)
-        await here._wait(call, self, partial(self._enqueue, call))
+        await caller_loop._wait(call, self, partial(self._enqueue, call))
         return cast("T", call.result())
 
     def call(
@@ -525,10 +525,10 @@ def current_loop() -> Loop:
 
 async def run_under_trio(function: Callable[..., Awaitable[T]], *args: Any) -> T:
     """Return ``await function(*args)``, which needs trio but no particular loop, to any task."""
-    here = current_loop()
-    if isinstance(here, TrioLoop):
+    caller_loop = current_loop()
+    if isinstance(caller_loop, TrioLoop):
         return await function(*args)
-    thread = LoopThread(owner=here)
+    thread = LoopThread(owner=caller_loop)
     thread.start()
     try:
         return await thread.run(function, *args)

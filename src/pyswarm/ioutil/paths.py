@@ -19,42 +19,43 @@ SOCKET_PATH_BYTES_MAX = 103  # `sun_path` holds 104 bytes on macOS and 108 on Li
 PARENT_MODE = 0o755
 
 
-def checked_path(path: str | os.PathLike[str], what: str) -> Path:
+def checked_path(path: str | os.PathLike[str], argument_name: str) -> Path:
     """Return the absolute path, without symbolic links, of a directory that pyswarm will use.
-    ``what`` names the argument. Raises ``InvalidArgument``."""
-    return Path(os.path.realpath(absolute_path(path, what)))
+    ``argument_name`` names the argument. Raises ``InvalidArgument``."""
+    return Path(os.path.realpath(absolute_path(path, argument_name)))
 
 
-def absolute_path(path: str | os.PathLike[str], what: str) -> Path:
+def absolute_path(path: str | os.PathLike[str], argument_name: str) -> Path:
     """Return the absolute path of a file that its owner may replace, such as a certificate, a
     socket or a program. Symbolic links are kept. Raises ``InvalidArgument``."""
     try:
         text = os.fspath(path)
     except TypeError:
-        raise InvalidArgument(f"{what} is a path, not {type(path).__name__}") from None
+        raise InvalidArgument(f"{argument_name} is a path, not {type(path).__name__}") from None
     if not isinstance(text, str):
-        raise InvalidArgument(f"{what} must be a str path, not {type(text).__name__}")
+        raise InvalidArgument(f"{argument_name} must be a str path, not {type(text).__name__}")
     if not text or "\0" in text:
-        raise InvalidArgument(f"{what}: a path must not be empty or contain a NUL byte")
+        raise InvalidArgument(f"{argument_name}: a path must not be empty or contain a NUL byte")
     try:
         os.fsencode(text)
         return Path(text).absolute()
     except UnicodeEncodeError as error:
         raise InvalidArgument(
-            f"{what}: the path {text!r} cannot be encoded as {error.encoding}",
+            f"{argument_name}: the path {text!r} cannot be encoded as {error.encoding}",
             hint="use a UTF-8 locale, or set PYTHONUTF8=1",
         ) from None
     except FileNotFoundError:
         raise InvalidArgument(
-            f"{what}: the path {text!r} is relative, and the working directory no longer exists",
+            f"{argument_name}: the path {text!r} is relative, and the working directory "
+            "no longer exists",
             hint="give an absolute path",
         ) from None
 
 
-def absolute_socket_path(path: str | os.PathLike[str], what: str) -> str:
+def absolute_socket_path(path: str | os.PathLike[str], argument_name: str) -> str:
     """Return the absolute path of a Unix socket. A path that would become too long for a socket
     address is returned as it was given, because only that form can be used."""
-    absolute = str(absolute_path(path, what))
+    absolute = str(absolute_path(path, argument_name))
     return absolute if len(os.fsencode(absolute)) <= SOCKET_PATH_BYTES_MAX else os.fspath(path)
 
 

@@ -17,22 +17,22 @@ _ENDED = (b"Z", b"X")  # the states of a zombie
 
 def children_of(pid: int) -> list[int]:
     """Return the direct children of a process, of all its threads."""
-    found: list[int] = []
+    pids: list[int] = []
     try:
         for thread in os.listdir(f"/proc/{pid}/task"):
             with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
-                found += map(int, file.read().split())
+                pids += map(int, file.read().split())
     except OSError:
         pass  # it ended meanwhile
-    return found
+    return pids
 
 
 def descendants(pid: int) -> list[int]:
     """Return all descendants of a process, nearest first."""
-    found = children_of(pid)
-    for process in found:
-        found += children_of(process)
-    return found
+    pids = children_of(pid)
+    for process in pids:
+        pids += children_of(process)
+    return pids
 
 
 def is_alive(pid: int) -> bool:
@@ -95,7 +95,7 @@ def listening(
 ) -> list[tuple[str, int]]:
     """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``. With
     ``ports``, the result may be limited to those, which is faster."""
-    found: dict[tuple[str, int], None] = {}
+    addresses: dict[tuple[str, int], None] = {}
     for pid in pids:
         inodes = _sockets_of(pid)
         if not inodes:
@@ -103,11 +103,11 @@ def listening(
         with suppress(OSError):  # the kernel answers only for the caller's network namespace
             if ports and os.path.samefile(f"/proc/{pid}/ns/net", "/proc/thread-self/ns/net"):
                 known = [listener for port in ports for listener in listeners_at(protocol, port)]
-                found |= {(host, port): None for host, port, id in known if str(id) in inodes}
+                addresses |= {(host, port): None for host, port, id in known if str(id) in inodes}
                 continue
         for table in (protocol, f"{protocol}6"):
-            found.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
-    return list(found)
+            addresses.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
+    return list(addresses)
 
 
 def _sockets_of(pid: int) -> dict[str, None]:

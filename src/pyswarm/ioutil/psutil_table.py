@@ -44,14 +44,14 @@ def task_processes(session: int, mark: str) -> list[int]:
     """Return the running processes of a session but its leader, and those with ``mark`` in their
     environment."""
     name, _, value = mark.partition("=")
-    found = []
+    pids = []
     for pid in psutil.pids():
         with suppress(psutil.Error, OSError):
             if pid in (0, session) or not is_alive(pid):  # to `getsid`, 0 is the caller
                 continue
             if os.getsid(pid) == session or psutil.Process(pid).environ().get(name) == value:
-                found.append(pid)
-    return found
+                pids.append(pid)
+    return pids
 
 
 def host_cpu_seconds() -> float:
@@ -77,7 +77,7 @@ def listening(
 ) -> list[tuple[str, int]]:
     """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``. With
     ``ports``, the result may be limited to those, which is faster."""
-    found: dict[tuple[str, int], None] = {}
+    addresses: dict[tuple[str, int], None] = {}
     for pid in pids:
         with suppress(psutil.Error):  # the list of all sockets of the host would need root
             for connection in psutil.Process(pid).net_connections(
@@ -85,5 +85,5 @@ def listening(
             ):
                 waits = connection.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
                 if waits and connection.laddr and not connection.raddr:
-                    found[connection.laddr.ip, connection.laddr.port] = None
-    return list(found)
+                    addresses[connection.laddr.ip, connection.laddr.port] = None
+    return list(addresses)

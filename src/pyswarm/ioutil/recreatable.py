@@ -11,9 +11,9 @@ class Recreatable:
     __arguments: tuple[tuple[Any, ...], dict[str, Any]]
 
     def __new__(cls, *args: object, **kwargs: object) -> Self:
-        made = super().__new__(cls)
-        made.__arguments = args, kwargs
-        return made
+        instance = super().__new__(cls)
+        instance.__arguments = args, kwargs
+        return instance
 
     def _constructor_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Return the positional and keyword arguments that create an equivalent object."""

@@ -38,13 +38,13 @@ CONTROL_PROTOCOL = "pyswarm-control"
 
 def derive_keys(secret: str | Sequence[str]) -> tuple[bytes, ...]:
     """Return the key of each secret. Raises ``InvalidArgument``, which never shows a secret."""
-    given = [secret] if isinstance(secret, str) else secret
-    if not isinstance(given, Sequence) or not all(isinstance(text, str) for text in given):
+    secrets = [secret] if isinstance(secret, str) else secret
+    if not isinstance(secrets, Sequence) or not all(isinstance(text, str) for text in secrets):
         raise InvalidArgument("the secret must be a string or a list of strings", hint=NEW_SECRET)
-    if not 1 <= len(given) <= SECRETS_MAX:
-        raise InvalidArgument(f"expected 1 to {SECRETS_MAX} secrets, not {len(given)}")
+    if not 1 <= len(secrets) <= SECRETS_MAX:
+        raise InvalidArgument(f"expected 1 to {SECRETS_MAX} secrets, not {len(secrets)}")
     # A secret that was read from a file may have a byte order mark and a line end.
-    cleaned = [text.removeprefix("\ufeff").strip() for text in given]
+    cleaned = [text.removeprefix("\ufeff").strip() for text in secrets]
     if (shortest := min(map(len, cleaned))) < SECRET_CHARACTERS_MIN:
         raise InvalidArgument(
             f"the secret has {shortest} characters, but needs at least {SECRET_CHARACTERS_MIN}",

@@ -16,8 +16,8 @@ def stop_signal(name: str) -> int:
     text = name.upper().removeprefix("SIG") or "TERM"
     if text.isdecimal():
         number = int(text)
-    elif sys.platform != "darwin" and (found := _REAL_TIME.fullmatch(text)):
-        up, down = found.groups()
+    elif sys.platform != "darwin" and (match := _REAL_TIME.fullmatch(text)):
+        up, down = match.groups()
         number = signal.SIGRTMIN + int(up) if up else signal.SIGRTMAX - int(down)
     else:
         number = getattr(signal, f"SIG{text}", 0) if text.isalnum() else 0

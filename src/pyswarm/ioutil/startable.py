@@ -308,19 +308,19 @@ class Startable(AbstractAsyncContextManager[T_co]):
             await self._hosted.aexit()
 
     async def __aenter__(self) -> T_co:
-        here = current_loop()
-        wants_thread = self._own_thread or not isinstance(here, TrioLoop)
-        if self._loop is here or (self._loop is None and not wants_thread):
+        caller_loop = current_loop()
+        wants_thread = self._own_thread or not isinstance(caller_loop, TrioLoop)
+        if self._loop is caller_loop or (self._loop is None and not wants_thread):
             self._claim()
             return await self._block.__aenter__()
-        hosted = self._host(here)
+        hosted = self._host(caller_loop)
         if not self._cancels_body:
             return await hosted.aenter()
-        hosted.on_failure = lambda: here.soon(self._interrupt)
+        hosted.on_failure = lambda: caller_loop.soon(self._interrupt)
         value = await hosted.aenter()
-        self._interrupter = here.interrupter()
+        self._interrupter = caller_loop.interrupter()
         if hosted.has_failed:
-            here.soon(self._interrupt)
+            caller_loop.soon(self._interrupt)
         return value
 
     def _host(self, owner: Loop | None, default: TrioLoop | None = None) -> HostedBlock[T_co]:

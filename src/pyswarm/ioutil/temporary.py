@@ -66,16 +66,16 @@ class FileLock:
 
 
 class TemporaryDirectory:
-    """A locked directory in ``place``, which other users may pass through but not list.
+    """A locked directory in ``parent``, which other users may pass through but not list.
 
     It is created when it is first needed, and again if a cleaner has removed it. With ``name``, it
     gets that name if possible. ``is_shared`` lets supervisors lock it too.
     """
 
-    def __init__(self, place: Path, name: str = "", *, is_shared: bool = False) -> None:
+    def __init__(self, parent: Path, name: str = "", *, is_shared: bool = False) -> None:
         self._is_shared = is_shared
-        self._place = place
-        self.path: Path | None = place / name if name else None
+        self._parent = parent
+        self.path: Path | None = parent / name if name else None
         """Where the directory was created last. It may have been removed since."""
         self._lock: FileLock | None = None
         self._held = ExitStack()
@@ -86,7 +86,7 @@ class TemporaryDirectory:
         with self._creating:
             while self.path is None or self._lock is None or not self._lock.is_at(self.path):
                 self._release()
-                make_directory(self._place, 0o711)
+                make_directory(self._parent, 0o711)
                 # Until the directory is locked, another node may consider it abandoned.
                 with suppress(FileNotFoundError, BlockingIOError):
                     self._create()
@@ -104,7 +104,7 @@ class TemporaryDirectory:
         self.path = None
 
     def _create(self) -> None:
-        path = self._former_path() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._place))
+        path = self._former_path() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._parent))
         self.path = None
         os.chmod(path, 0o711)
         lock = FileLock(path, is_shared=self._is_shared)
@@ -147,14 +147,14 @@ def has_temporary_directory() -> bool:
     return True
 
 
-def is_temporary(path: Path, place: Path) -> bool:
-    """Return whether ``path`` has the name of a :class:`TemporaryDirectory` in ``place``."""
-    return path.parent == place and path.name.startswith(PREFIX)
+def is_temporary(path: Path, parent: Path) -> bool:
+    """Return whether ``path`` has the name of a :class:`TemporaryDirectory` in ``parent``."""
+    return path.parent == parent and path.name.startswith(PREFIX)
 
 
-def sweep(place: Path) -> None:
+def sweep(parent: Path) -> None:
     """Remove the temporary directories of nodes that have ended."""
-    for path in (*place.glob(PREFIX + "*"), *place.glob(f".{PREFIX}*")):
+    for path in (*parent.glob(PREFIX + "*"), *parent.glob(f".{PREFIX}*")):
         _remove_if_unlocked(path)
 
 

@@ -68,16 +68,16 @@ def _convert_arguments(
     signature = (function and signature_of(function)) or signature_of(_any_function)
     assert signature is not None
     bound = signature.bind(*args, **kwargs)
-    for name, given in bound.arguments.items():
+    for name, argument in bound.arguments.items():
         parameter = signature.parameters[name]
         hint = parameter.annotation
         try:
             if parameter.kind is parameter.VAR_POSITIONAL:
-                bound.arguments[name] = [convert(item, hint) for item in given]
+                bound.arguments[name] = [convert(item, hint) for item in argument]
             elif parameter.kind is parameter.VAR_KEYWORD:
-                bound.arguments[name] = {key: convert(item, hint) for key, item in given.items()}
+                bound.arguments[name] = {key: convert(item, hint) for key, item in argument.items()}
             else:
-                bound.arguments[name] = convert(given, hint)
+                bound.arguments[name] = convert(argument, hint)
         except ConversionError as error:
             raise TypeError(f"argument {name}: {error}") from None
     return list(bound.args), bound.kwargs

@@ -27,19 +27,19 @@ async def address(
             f"task {task.name} has no address, because its state is {task.state}",
             hint="use a task of `await service.wait_converged()`",
         )
-    own = member if has_node(member) else None
-    has_network = own is None or own.mesh.has_tunnels
-    here = own if task.node_id == member.node_id else None
+    node_backend = member if has_node(member) else None
+    has_network = node_backend is None or node_backend.mesh.has_tunnels
+    local_node = node_backend if task.node_id == member.node_id else None
     published = _direct_port(member.store, task, port, protocol)
     is_direct = any(port.published_port == published for port in task.port_status)
     node = member.store.node(task.node_id)
     if published and has_network and node is not None:
         return split(node.addr).host, published
-    if published and here is not None and here.mesh.is_on and not is_direct:
+    if published and local_node is not None and local_node.mesh.is_on and not is_direct:
         return LOOPBACK, published
-    if here is not None and isinstance(executor := here.executor, core.ReachesTasks):
-        if found := await executor.reach(task.id, port, protocol):
-            return found
+    if local_node is not None and isinstance(executor := local_node.executor, core.ReachesTasks):
+        if reached := await executor.reach(task.id, port, protocol):
+            return reached
         raise Unavailable(
             f"task {task.name} does not listen on port {port}/{protocol}",
             hint=f'with ready="tcp:{port}", wait_converged() waits until it does',

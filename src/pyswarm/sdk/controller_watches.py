@@ -94,10 +94,10 @@ def _changed(mirror: core.ObjectMirror, update: core.Update) -> list[Any]:
 
 
 def _checked_names(names: Iterable[str]) -> list[str]:
-    found = [names] if isinstance(names, str) else [*names]
-    if not all(isinstance(name, str) for name in found):
-        raise InvalidArgument(f"expected the names of objects, not {shown(found)}")
-    return found
+    listed = [names] if isinstance(names, str) else [*names]
+    if not all(isinstance(name, str) for name in listed):
+        raise InvalidArgument(f"expected the names of objects, not {shown(listed)}")
+    return listed
 
 
 def parse_watches(cluster: Cluster, watches: Watches | None) -> list[ControllerWatch]:

@@ -109,7 +109,7 @@ def _load(
 
 @attrs.frozen
 class StackDraft:
-    """A request for a stack, and the warnings about it. ``back`` are the steps that undo it."""
+    """The steps that deploy a stack, the steps that undo them, and the warnings about it."""
 
     stack: str
     steps: tuple[Step, ...]
@@ -140,11 +140,11 @@ async def with_credentials(stack: Stack) -> Stack:
         for name, spec in stack.services.items()
         if spec.task.container is not None
     }
-    found, warnings = await docker_credentials(images.values(), os.environ)
+    credentials, warnings = await docker_credentials(images.values(), os.environ)
     services = {}
     for name, spec in stack.services.items():
         image = images.get(name, "")
-        auth = found.get(ImageReference.parse(image).domain, "") if image else ""
+        auth = credentials.get(ImageReference.parse(image).domain, "") if image else ""
         services[name] = with_auth(spec, auth) if auth else spec
     return attrs.evolve(stack, services=services, warnings=(*stack.warnings, *warnings))
 
@@ -156,8 +156,8 @@ def with_auth(spec: ServiceSpec, auth: str) -> ServiceSpec:
 
 def _keep_registry_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with the credentials that the service has, if none are given."""
-    given, known = spec.task.container, current.task.container
-    if given is None or known is None or given.registry_auth:
+    new, known = spec.task.container, current.task.container
+    if new is None or known is None or new.registry_auth:
         return spec
     return with_auth(spec, known.registry_auth) if known.registry_auth else spec
 
@@ -196,23 +196,23 @@ async def draft_deployment(
         return found
 
     ready: dict[str, ServiceSpec] = {}
-    found = await member.read(read_current)
+    spec_pairs = await member.read(read_current)
     limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
         async with limiter:
-            ready[spec.name], description = await pin_image(
+            ready[spec.name], image_warnings = await pin_image(
                 member,
                 spec,
                 current=current,
                 force_resolve=resolve_image == "always",
                 resolve=resolve_image != "never",
             )
-            warnings.extend(description)
+            warnings.extend(image_warnings)
 
     with first_error():
         async with trio.open_nursery() as nursery:
-            for spec, current in found:
+            for spec, current in spec_pairs:
                 nursery.start_soon(prepare, spec, current)
     services = {name: ready[name] for name in stack.services}
 
@@ -255,15 +255,15 @@ def _start_order_warnings(member: StoreBackend, stack: Stack) -> Iterator[str]:
     """Yield a warning for each service that should start after others, if the swarm cannot do
     that."""
     for name in () if supports(member, "start_order") else stack.after:
-        place = stack.places.get(("service", name))
+        location = stack.places.get(("service", name))
         problem = f"{name} starts at once: a Docker swarm does not let services wait for others"
-        yield place.refuse(problem).message if place is not None else problem
+        yield location.refuse(problem).message if location is not None else problem
 
 
 def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> str:
-    place = stack.places.get(("network", name))
+    location = stack.places.get(("network", name))
     problem = f"network {name} already exists and is left unchanged, without {setting}"
-    description = place.refuse(problem).message if place is not None else problem
+    description = location.refuse(problem).message if location is not None else problem
     return f"{description}; give it another name, or remove the stack first"
 
 
@@ -312,9 +312,9 @@ async def _choose_version(
     """Return the latest version with the same payload, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
     present = await member.read(lambda view: versions(view, kind, spec.name, taken))
-    for secret in present:
-        if await _is_same(member, secret, spec, payload):
-            return ChosenVersion(secret.spec.name)
+    for version in present:
+        if await _is_same(member, version, spec, payload):
+            return ChosenVersion(version.spec.name)
     if (
         is_preview
         and kind == "secret"
@@ -356,8 +356,8 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
         present = await member.read(partial(_secret_versions, name, [*stack.secrets]))
         if _is_incomparable(member, present):
             problem = f"whether secret {name} changes is not known before it is deployed"
-            place = stack.places.get(("secret", name))
-            description = place.refuse(problem).message if place is not None else problem
+            location = stack.places.get(("secret", name))
+            description = location.refuse(problem).message if location is not None else problem
             warnings.append(
                 f"{description}; Docker never returns secret data, so it is assumed not to"
             )

@@ -202,14 +202,14 @@ def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Ev
         action = "create"
     elif change.new is None:
         action = "remove"
-    shown = change.old if change.new is None else change.new
+    obj = change.old if change.new is None else change.new
     return Event(
         commit.version,
         commit.stamp,
         cast("EventKind", change.kind),
         action,
-        shown.id,
-        name_of(shown),
+        obj.id,
+        name_of(obj),
         change.because,
         without_secrets(change.old),
         without_secrets(change.new),
@@ -218,21 +218,21 @@ def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Ev
     )
 
 
-def name_of(thing: Any) -> str:
+def name_of(obj: Any) -> str:
     """Return the name that users know an object by."""
-    if hasattr(thing, "hostname"):
-        return str(thing.hostname or thing.id)
-    return str(getattr(thing, "name", "") or getattr(thing.spec, "name", "") or thing.id)
+    if hasattr(obj, "hostname"):
+        return str(obj.hostname or obj.id)
+    return str(getattr(obj, "name", "") or getattr(obj.spec, "name", "") or obj.id)
 
 
-def without_secrets(thing: Any) -> Any:
+def without_secrets(obj: Any) -> Any:
     """Return an object without its secret fields."""
-    if isinstance(thing, Swarm):
-        root = _without_keys(thing.root_ca)
-        return attrs.evolve(thing, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
-    if isinstance(thing, Secret):
-        return attrs.evolve(thing, payload=None)
-    return thing
+    if isinstance(obj, Swarm):
+        root = _without_keys(obj.root_ca)
+        return attrs.evolve(obj, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
+    if isinstance(obj, Secret):
+        return attrs.evolve(obj, payload=None)
+    return obj
 
 
 def _without_keys(root: RootCAState) -> RootCAState:

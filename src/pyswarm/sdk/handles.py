@@ -97,8 +97,8 @@ class Handle(ApiObject, Generic[T]):
         return self.value
 
     def _current(self, store: Any) -> T:
-        found: T = store.need(self.kind, self.id)
-        return found
+        obj: T = store.need(self.kind, self.id)
+        return obj
 
     async def _send_request(self, body: Any) -> None:
         """Send one request that writes this object."""
@@ -163,8 +163,8 @@ class Collection(ApiObject, Generic[H]):
         return self._wrap(await self._member.find(self.handle.kind, reference, stale=stale))
 
     async def _list(self, filters: Mapping[str, object], stale: bool) -> builtins.list[H]:
-        found = await self._member.list(self.handle.kind, dict(filters), stale=stale)
-        return Handles(self._wrap(value) for value in found)
+        objects = await self._member.list(self.handle.kind, dict(filters), stale=stale)
+        return Handles(self._wrap(value) for value in objects)
 
     @reads
     async def list(

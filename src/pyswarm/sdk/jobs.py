@@ -156,8 +156,8 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
         return await attempt.run()
 
     def late() -> DeadlineExceeded:
-        why = f": {attempt.obstacle}" if attempt.obstacle else ""
-        return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{why}")
+        suffix = f": {attempt.obstacle}" if attempt.obstacle else ""
+        return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{suffix}")
 
     if cluster._jobs.is_closed:
         raise _not_started()
@@ -448,10 +448,10 @@ class FunctionCaller(ApiObject):
 def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:
     """Return ``function`` if it can be imported by its name. A bound method cannot."""
     module, _, path = name.partition(":")
-    found: object = sys.modules.get(module)
+    resolved: object = sys.modules.get(module)
     for part in path.split("."):
-        found = getattr(found, part, None)
-    if found != function:
+        resolved = getattr(resolved, part, None)
+    if resolved != function:
         kind = "is bound to an object" if inspect.ismethod(function) else "has another name"
         raise InvalidArgument(
             f"a node cannot import this function as {name}, because it {kind}",
@@ -473,12 +473,12 @@ def _argument_files(
 
 def _decode_reply(name: str, function: core.values.Function, done: CompletedRun) -> object:
     """Return the result in the reply of a call, or raise its exception."""
-    place = f"{name} on node {done.node}"
+    context = f"{name} on node {done.node}"
     try:
         packed = extract_reply(done.stdout)
         if done.exit_code or not packed:
-            why, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
-            raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
+            reason, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
+            raise RemoteError.of(f"{context} ended without a result: {reason}", traceback=end)
         reply = unpack(packed)
         if "error" not in reply:
             return core.values.decode_result(function, reply)
@@ -486,5 +486,5 @@ def _decode_reply(name: str, function: core.values.Function, done: CompletedRun)
     except RemoteError:
         raise
     except Exception as error:  # the reply may be malformed in any way
-        raise RemoteError.of(f"{place} sent an invalid result: {error}") from error
-    raise RemoteError.of(f"{place} raised {kind}: {message}", kind, message, traceback)
+        raise RemoteError.of(f"{context} sent an invalid result: {error}") from error
+    raise RemoteError.of(f"{context} raised {kind}: {message}", kind, message, traceback)

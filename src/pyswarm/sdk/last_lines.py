@@ -27,10 +27,10 @@ async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]
     """Return the end of a failed task's log; nothing if it cannot be read."""
     if task is None or task.state is not TaskState.FAILED or not supports(member, "last_lines"):
         return ()
-    found: list[str] = []
+    collected: list[str] = []
 
     async def put(lines: core.Lines) -> None:
-        found.extend(
+        collected.extend(
             truncated(line.data.decode(errors="replace"), LINE_CHARACTERS) for line in lines
         )
 
@@ -40,7 +40,7 @@ async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]
             await member.log_broker.fetch(
                 node.id, node.addr, core.LogQuery(task.id, tail=LINES), put
             )
-    return tuple(found[-LINES:])
+    return tuple(collected[-LINES:])
 
 
 async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -> core.Explanation:
@@ -60,13 +60,13 @@ async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -
 
 async def outcomes_with_last_lines(member: StoreBackend, outcomes: Outcomes) -> Outcomes:
     """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
-    found = list(outcomes)
+    results = list(outcomes)
     with trio.move_on_after(TIMEOUT_S):
         for position, outcome in enumerate(outcomes):
             if isinstance(outcome, core.Failed) and outcome.tasks:
                 lines = await last_lines(member, outcome.tasks[0])
-                found[position] = attrs.evolve(outcome, last_lines=lines)
-    return tuple(found)
+                results[position] = attrs.evolve(outcome, last_lines=lines)
+    return tuple(results)
 
 
 async def timeout_with_last_lines(
@@ -93,8 +93,8 @@ async def all_with_last_lines(
     member: StoreBackend, explanations: tuple[core.Explanation, ...]
 ) -> tuple[core.Explanation, ...]:
     """Apply :func:`with_last_lines` to as many explanations as time allows."""
-    found = list(explanations)
+    results = list(explanations)
     with trio.move_on_after(TIMEOUT_S):
         for position, explanation in enumerate(explanations):
-            found[position] = await with_last_lines(member, explanation)
-    return type(explanations)(found)
+            results[position] = await with_last_lines(member, explanation)
+    return type(explanations)(results)

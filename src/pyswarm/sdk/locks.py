@@ -75,8 +75,8 @@ class Locks(ApiObject, target="locks"):
         check_not_worker(self._member, "locks")
 
         def look(store: Store) -> builtins.list[Lock]:
-            found = (lock for lock in store.all("lock") if name in (None, lock.name))
-            return sorted(found, key=lambda lock: lock.name)
+            matching = (lock for lock in store.all("lock") if name in (None, lock.name))
+            return sorted(matching, key=lambda lock: lock.name)
 
         return await self._member.read(look, stale=stale)
 

@@ -86,8 +86,8 @@ def _parse_since(text: str, now: float) -> float:
 
 def rfc3339(time: float) -> str:
     """Format a time as Docker writes it before a line."""
-    whole, nanoseconds = divmod(round(time * 1e9), 10**9)
-    stamp = datetime.fromtimestamp(whole, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    seconds, nanoseconds = divmod(round(time * 1e9), 10**9)
+    stamp = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     return f"{stamp}.{nanoseconds:09d}Z"
 
 
@@ -293,7 +293,9 @@ def read_logs(
     ``Unavailable``, whose ``details["reasons"]`` says why; while following a service they are left
     out. For a single task whose log driver keeps no lines, ``Unimplemented`` is raised.
     """
-    given: dict[str, Any] = dict(options)
-    shown = {name: bool(given.pop(name, False)) for name in ("timestamps", "details")}
-    query = log_query(task_id, now=member.now(), **given)
-    return Stream(member.loop, _LogStreamSource(member, select_tasks, query, bool(task_id), shown))
+    remaining: dict[str, Any] = dict(options)
+    display = {name: bool(remaining.pop(name, False)) for name in ("timestamps", "details")}
+    query = log_query(task_id, now=member.now(), **remaining)
+    return Stream(
+        member.loop, _LogStreamSource(member, select_tasks, query, bool(task_id), display)
+    )

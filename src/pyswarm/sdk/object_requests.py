@@ -67,16 +67,16 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
         check_not_worker(self._member, "objects")
-        found = await self._member.read(lambda store: core.objects_of(store, kind), stale=stale)
+        objects = await self._member.read(lambda store: core.objects_of(store, kind), stale=stale)
         if not labels:
-            return found
-        return [one for one in found if any(core.has_label(one.spec.labels, it) for it in labels)]
+            return objects
+        return [one for one in objects if any(core.has_label(one.spec.labels, it) for it in labels)]
 
     @reads
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
-        found = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
-        return [one for one in found if not one.spec.kind.startswith(core.RESERVED_PREFIX)]
+        objects = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
+        return [one for one in objects if not one.spec.kind.startswith(core.RESERVED_PREFIX)]
 
     @writes
     async def _create(

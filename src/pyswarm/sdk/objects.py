@@ -155,10 +155,10 @@ class ObjectHandle(ApiObject, Generic[S]):
     @local
     async def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
-        found = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
-        if found is None or found.id != self.id:
+        resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
+        if resource is None or resource.id != self.id:
             raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
-        self._resource = found
+        self._resource = resource
 
     @local
     async def update(
@@ -232,8 +232,10 @@ class Objects(ApiObject, Generic[S]):
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
         payload = self._codec.encode(spec)
-        made = await self._requests._create(self.kind, checked_name(name), payload, labels or {})
-        return self._wrap(made)
+        resource = await self._requests._create(
+            self.kind, checked_name(name), payload, labels or {}
+        )
+        return self._wrap(resource)
 
     @local
     async def apply(
@@ -243,12 +245,15 @@ class Objects(ApiObject, Generic[S]):
         ``labels``, an existing object keeps its own."""
 
         async def attempt() -> ObjectHandle[S]:
-            found = await self._requests._find(self.kind, checked_name(name))
-            if found is None:
+            resource = await self._requests._find(self.kind, checked_name(name))
+            if resource is None:
                 return await self.create(name, spec, labels=labels)
-            handle = self._wrap(found)
+            handle = self._wrap(resource)
             change = handle._change(spec, labels)
-            if found.pending_delete or change[2:] != (found.spec.payload, found.spec.labels):
+            if resource.pending_delete or change[2:] != (
+                resource.spec.payload,
+                resource.spec.labels,
+            ):
                 try:
                     return self._wrap(await self._requests._update(*change))
                 # NotFound from ``create`` is not caught: it means that the owner is gone.
@@ -261,10 +266,10 @@ class Objects(ApiObject, Generic[S]):
     @local
     async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
         """Return the object with this name. Raises ``NotFound``."""
-        found = await self._requests._find(self.kind, checked_name(name), stale)
-        if found is None:
+        resource = await self._requests._find(self.kind, checked_name(name), stale)
+        if resource is None:
             raise NotFound(f"{self.kind} {name} not found")
-        return self._wrap(found)
+        return self._wrap(resource)
 
     @local
     async def list(
@@ -272,8 +277,8 @@ class Objects(ApiObject, Generic[S]):
     ) -> builtins.list[ObjectHandle[S]]:
         """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
         are alternatives."""
-        found = await self._requests._list(self.kind, _label_filters(label), stale)
-        return [self._wrap(one) for one in found]
+        objects = await self._requests._list(self.kind, _label_filters(label), stale)
+        return [self._wrap(one) for one in objects]
 
     @local_stream
     def watch(

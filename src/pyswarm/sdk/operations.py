@@ -121,12 +121,12 @@ def operation_of(method: object) -> Operation | None:
 @functools.cache
 def remote_methods(cls: type) -> dict[str, Operation]:
     """Return the methods of a class that the control socket serves, by name."""
-    found = {
+    declared = {
         name: operation_of(method) for name, method in inspect.getmembers(cls, inspect.isfunction)
     }
     return {
         name: operation
-        for name, operation in found.items()
+        for name, operation in declared.items()
         if operation is not None and operation.kind != "local"
     }
 

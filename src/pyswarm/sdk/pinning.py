@@ -33,9 +33,9 @@ async def pin_image(
     if sealed is not None:
         auth = (await member.open_sealed(sealed)).decode("utf-8", "replace")
     warning = ""
-    kept = core.keep_pinned(spec, current) if current is not None and not force_resolve else None
-    if kept is not None:
-        spec = kept
+    pinned = core.keep_pinned(spec, current) if current is not None and not force_resolve else None
+    if pinned is not None:
+        spec = pinned
     elif resolve and (current is None or force_resolve or _image(spec) != _image(current)):
         spec, warning = await core.pin(member.images, spec, auth=auth)
     if auth and sealed is None:

@@ -73,11 +73,11 @@ class RebalanceWatcher:
         ]
         if not coming or any(task.state is not TaskState.NEW for task in coming):
             return False
-        found = [core.lasting_obstacles(view, [task], core.Scheduler) for task in coming]
-        if all(found):
+        obstacles = [core.lasting_obstacles(view, [task], core.Scheduler) for task in coming]
+        if all(obstacles):
             name = f"{coming[0].service_name}.{coming[0].slot}"
-            self._failure = f"{name} moves once an address is free: {found[0][0].reason}"
-        return all(found)
+            self._failure = f"{name} moves once an address is free: {obstacles[0][0].reason}"
+        return all(obstacles)
 
     def _is_moving(self, view: Reader, move: core.Move) -> bool:
         old = view.task(move.task_id)

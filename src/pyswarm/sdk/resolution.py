@@ -53,21 +53,21 @@ class Resolved(Serializable):
         return self.addresses[0]
 
     def __repr__(self) -> str:
-        shown = ", ".join(self.addresses) or "no task runs"
-        return f"<{self.name}: {shown}{'' if self.is_reachable else ' (not reachable from here)'}>"
+        listed = ", ".join(self.addresses) or "no task runs"
+        return f"<{self.name}: {listed}{'' if self.is_reachable else ' (not reachable from here)'}>"
 
 
 async def resolve(member: StoreBackend, name: str) -> Resolved:
     """Find the addresses of ``name``. Raises ``NotFound``, which names the nearest name."""
     member = require_node(member, "resolve")
     wanted = trimmed(name).rstrip(".").lower()
-    own, id = member.names, member.node_id
+    local_names, id = member.names, member.node_id
     if member.is_manager:
         return await member.read(
-            lambda store: _look_up(candidate_names(store, wanted), own, id, wanted, store)
+            lambda store: _look_up(candidate_names(store, wanted), local_names, id, wanted, store)
         )
     member.check_alive()
-    return _look_up(own, own, id, wanted, None)  # a worker has no store to read
+    return _look_up(local_names, local_names, id, wanted, None)  # a worker has no store to read
 
 
 def candidate_names(store: Reader, name: str) -> core.Names:
@@ -100,7 +100,7 @@ def _candidates(store: Reader, name: str) -> list[Service]:
     return [
         service
         for service in store.services()
-        if any(own in suggestion for own in _names_of(service))
+        if any(candidate in suggestion for candidate in _names_of(service))
     ]
 
 
@@ -111,22 +111,22 @@ def _names_of(service: Service) -> Iterator[str]:
 
 
 def _look_up(
-    names: core.Names, own: core.Names, node_id: str, name: str, store: Reader | None
+    names: core.Names, local_names: core.Names, node_id: str, name: str, store: Reader | None
 ) -> Resolved:
     for id in names.view.networks:
-        own_network = own.view.networks.get(id)
+        own_network = local_names.view.networks.get(id)
         node = own_network.members.get(node_id) if own_network is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
         is_here = own_network is not None and (node is None or not node.host)
-        found = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
-        if found is not None and found.exists:
-            records = found.more or found.records
+        result = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
+        if result is not None and result.exists:
+            records = result.more or result.records
             addresses = tuple([record.value for record in records if record.is_address])
             return Resolved(name, addresses, is_here)
-    raise _not_found_error(name, own, store)
+    raise _not_found_error(name, local_names, store)
 
 
-def _not_found_error(name: str, own: core.Names, store: Reader | None) -> NotFound:
+def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -> NotFound:
     service = store.by_name("service", name) if store is not None else None
     if service is not None:
         ports = service.endpoint.ports if service.endpoint is not None else ()
@@ -135,7 +135,7 @@ def _not_found_error(name: str, own: core.Names, store: Reader | None) -> NotFou
         if published:
             hint += f"; its published port {', '.join(published)} is open on every node"
         return NotFound(f"service {name} is on no network, so it has no address", hint=hint)
-    known: Iterable[str] = own.all_of(own.view.networks)
+    known: Iterable[str] = local_names.all_of(local_names.view.networks)
     if store is not None:
         known = (
             service_name for service in store.services() for service_name in _names_of(service)

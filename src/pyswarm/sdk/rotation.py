@@ -68,8 +68,8 @@ def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload)
     return attrs.evolve(spec, task=with_references(spec.task, change))
 
 
-def kind_of(thing: core.Payload) -> core.Kind:
-    return "secret" if isinstance(thing, Secret) else "config"
+def kind_of(obj: core.Payload) -> core.Kind:
+    return "secret" if isinstance(obj, Secret) else "config"
 
 
 async def rotate(
@@ -144,8 +144,8 @@ async def _run_rotation(
 
 def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
     """Return the services that use one of these versions, each once."""
-    found = {service.id: service for id in ids for service in view.services_using(kind, id)}
-    return list(found.values())
+    services = {service.id: service for id in ids for service in view.services_using(kind, id)}
+    return list(services.values())
 
 
 async def _migrate_service(

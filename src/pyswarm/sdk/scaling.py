@@ -77,10 +77,10 @@ class Autoscaler(ApiObject):
         chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
         if chosen is None:
             return
-        count, why = chosen
-        await self.service.scale(count, because=why)
+        count, reason = chosen
+        await self.service.scale(count, because=reason)
         self._changed_at = trio.current_time()
-        self.last = f"scaled from {load.replicas} to {count} replicas: {why}"
+        self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
 
     @local
     async def measure(self) -> core.Load:
@@ -93,19 +93,19 @@ class Autoscaler(ApiObject):
             )
         running = await self.service.running()
         try:
-            found = await self.service.usage()
+            usages = await self.service.usage()
         except Unimplemented:
             if self._needs_usage:
                 raise
-            found = []
+            usages = []
         now, before = trio.current_time(), self._cpu
-        self._cpu = {usage.task_id: (now, usage.cpu_seconds) for usage in found}
+        self._cpu = {usage.task_id: (now, usage.cpu_seconds) for usage in usages}
         cpu = {
             usage.task_id: max(usage.cpu_seconds - before[usage.task_id][1], 0.0) / passed
-            for usage in found
+            for usage in usages
             if usage.task_id in before and (passed := now - before[usage.task_id][0]) > 0
         }
-        memory = {usage.task_id: usage.memory_bytes for usage in found}
+        memory = {usage.task_id: usage.memory_bytes for usage in usages}
         return core.load_of(service, cpu, memory, len(running))
 
 

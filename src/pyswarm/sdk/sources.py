@@ -83,19 +83,21 @@ T = TypeVar("T")
 KEYWORDS = ("mounts", "mount_add")
 
 
-def with_host_paths(given: T) -> T:
+def with_host_paths(arguments: T) -> T:
     """Return a service's spec, or its keywords, with absolute sources of bind mounts: ``./data`` is
     relative to the calling program, whose directory the nodes do not know. Everything else stays,
     to be checked later. Raises ``InvalidArgument`` for an invalid mount.
     """
-    result: Any = given
-    if isinstance(given, ServiceSpec) and given.task.container is not None:
-        mounts = tuple(map(_absolute, given.task.container.mounts))
-        if mounts != given.task.container.mounts:
-            result = with_container(given, mounts=mounts)
-    elif isinstance(given, Mapping):
-        listed = {key: given[key] for key in KEYWORDS if isinstance(given.get(key), (list, tuple))}
-        result = {**given, **{key: [*map(_absolute, each)] for key, each in listed.items()}}
+    result: Any = arguments
+    if isinstance(arguments, ServiceSpec) and arguments.task.container is not None:
+        mounts = tuple(map(_absolute, arguments.task.container.mounts))
+        if mounts != arguments.task.container.mounts:
+            result = with_container(arguments, mounts=mounts)
+    elif isinstance(arguments, Mapping):
+        listed = {
+            key: arguments[key] for key in KEYWORDS if isinstance(arguments.get(key), (list, tuple))
+        }
+        result = {**arguments, **{key: [*map(_absolute, each)] for key, each in listed.items()}}
     return result  # type: ignore[no-any-return]
 
 

@@ -171,7 +171,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         outcomes = await wait_stable(
             self._member,
             stack_watcher.check,
-            lambda found: stack_watcher.unproven_s(found, self._member.now()),
+            lambda outcomes: stack_watcher.unproven_s(outcomes, self._member.now()),
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
@@ -280,14 +280,14 @@ def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome
 
 
 def _blocked_by_dependency(
-    view: Reader, name: str, found: Mapping[str, core.Outcome | None]
+    view: Reader, name: str, outcomes: Mapping[str, core.Outcome | None]
 ) -> core.Blocked | None:
     """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
     others = core.awaited_services(view, service)
     stuck = [
         outcome.service
-        for outcome in found.values()
+        for outcome in outcomes.values()
         if isinstance(outcome, core.Failed | core.Blocked)
     ]
     return core.blocked_by_dependencies(
@@ -334,8 +334,10 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
 
 async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
     """Read the stack in the client's process, which has its files, variables and credentials."""
-    how = {key: arguments.pop(key) for key in ("env", "dialect", "profiles") if key in arguments}
-    stack = await read_stack(arguments["name"], arguments["files"], **how)
+    read_options = {
+        key: arguments.pop(key) for key in ("env", "dialect", "profiles") if key in arguments
+    }
+    stack = await read_stack(arguments["name"], arguments["files"], **read_options)
     has_auth = arguments.pop("with_registry_auth", False)
     arguments["files"] = await with_credentials(stack) if has_auth else stack
 
@@ -498,8 +500,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return all stacks by name, also those of the docker CLI."""
         if filters:
             raise InvalidArgument("stacks have no filters")
-        found = await self._member.read(core.deployed_stacks, stale=stale)
-        return [self._wrap(value) for value in found]
+        stacks = await self._member.read(core.deployed_stacks, stale=stale)
+        return [self._wrap(value) for value in stacks]
 
 
 def _find_deployed(name: str, store: Store) -> core.DeployedStack:
@@ -527,9 +529,9 @@ def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
 def _with_location(error: SwarmError, stack: core.Stack) -> SwarmError:
     """Return the error with the file and line that it is about."""
     about: Any = (error.details.get("kind"), error.details.get("name"))
-    place = stack.places.get(about)
-    if place is not None:
-        located = place.refuse(error.message)
+    location = stack.places.get(about)
+    if location is not None:
+        located = location.refuse(error.message)
         error.message = located.message
         error.args = (located.message,)
         error.details |= located.details

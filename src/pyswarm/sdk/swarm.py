@@ -43,8 +43,8 @@ def own_node(member: Backend) -> NodeHandle:
 
 async def swarm_object(member: StoreBackend) -> Swarm:
     """Return the swarm object without its secret fields."""
-    found: Swarm = without_secrets(await member.read(lambda store: store.swarm))
-    return found
+    swarm: Swarm = without_secrets(await member.read(lambda store: store.swarm))
+    return swarm
 
 
 # -- this node
@@ -198,10 +198,10 @@ async def explain(
             return core.explain_task(store, task, make, now)
         return core.explain_service(store, core.find(store, "service", id), make, now)
 
-    found = await member.read(ask)
-    if isinstance(found, core.Explanation):
-        return await with_last_lines(member, found)
-    return await all_with_last_lines(member, found)
+    result = await member.read(ask)
+    if isinstance(result, core.Explanation):
+        return await with_last_lines(member, result)
+    return await all_with_last_lines(member, result)
 
 
 async def check(member: StoreBackend) -> list[Any]:

@@ -38,10 +38,10 @@ class SyncProxy:
         def __getattr__(self, name: str) -> Any:
             if name in ("_loop", "_wrapped"):
                 raise AttributeError(name)
-            found = getattr(self._require_wrapped(name), name)
-            if inspect.ismethod(found):
+            attribute = getattr(self._require_wrapped(name), name)
+            if inspect.ismethod(attribute):
                 return functools.partial(self._call, name)
-            return to_blocking(self._loop, found)
+            return to_blocking(self._loop, attribute)
 
     def _require_wrapped(self, name: str) -> Any:
         """Return the wrapped object, in order to access its attribute ``name``."""
@@ -50,10 +50,10 @@ class SyncProxy:
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         target = self._require_wrapped(name)
         # Such a method also works after the node's loop has ended.
-        if own := getattr(type(target), f"_blocking_{name}", None):
-            return own(target, *args, **kwargs)
-        given = {key: to_async(value) for key, value in kwargs.items()}
-        method = functools.partial(getattr(target, name), *map(to_async, args), **given)
+        if blocking_method := getattr(type(target), f"_blocking_{name}", None):
+            return blocking_method(target, *args, **kwargs)
+        converted = {key: to_async(value) for key, value in kwargs.items()}
+        method = functools.partial(getattr(target, name), *map(to_async, args), **converted)
         if not isinstance(target, ApiObject):
             result = _run(self._loop, _in_loop, method)
         elif inspect.iscoroutinefunction(inspect.unwrap(method.func)):

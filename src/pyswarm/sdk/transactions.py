@@ -88,17 +88,17 @@ class ClusterTransaction(ApiObject):
 
     def _fenced_backend(self) -> Backend:
         """Return the backend for the commit, with the fences of every handle that it changes."""
-        own = self._backend.scope or requests.RequestScope()
+        own_scope = self._backend.scope or requests.RequestScope()
         scopes = [one.scope for one in self._handle_backends if one.scope is not None]
-        fences = tuple(dict.fromkeys(one for scope in (own, *scopes) for one in scope.fences))
-        if fences == own.fences:
+        fences = tuple(dict.fromkeys(one for scope in (own_scope, *scopes) for one in scope.fences))
+        if fences == own_scope.fences:
             return self._backend
-        return self._backend.scoped(attrs.evolve(own, fences=fences))
+        return self._backend.scoped(attrs.evolve(own_scope, fences=fences))
 
 
-def _not_a_handle(kind: str, given: object) -> InvalidArgument:
+def _not_a_handle(kind: str, value: object) -> InvalidArgument:
     return InvalidArgument(
-        f"expected the handle of a {kind}, not {given!r}",
+        f"expected the handle of a {kind}, not {value!r}",
         hint="get() it first: the transaction checks that it has not changed since",
     )
 

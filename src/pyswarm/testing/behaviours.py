@@ -77,9 +77,9 @@ class ShellBehaviours:
         return self.shell(f'echo "${name}"')
 
     def shows_file(self, kind: str, target: str) -> ContainerSpec:
-        own = f"PYSWARM_{kind.upper()}S_DIR"
+        variable = f"PYSWARM_{kind.upper()}S_DIR"
         root = "/run/secrets" if kind == "secret" else ""
-        return self.shell(f'cat "${{{own}:-{root}}}/{target}"')
+        return self.shell(f'cat "${{{variable}:-{root}}}/{target}"')
 
     def checked(self, line: str, variable: str) -> ContainerSpec:
         check = Healthcheck(test=("CMD-SHELL", f'test "${variable}" = well'), interval=0.01)

@@ -35,14 +35,14 @@ HERE = "/usr"
 
 
 def _bind(*, read_only: bool = False, **options: object) -> dict[str, object]:
-    made = BindOptions(**options)  # type: ignore[arg-type]
-    mount = Mount("/mnt", HERE, type=MountType.BIND, bind=made, read_only=read_only)
+    mount_options = BindOptions(**options)  # type: ignore[arg-type]
+    mount = Mount("/mnt", HERE, type=MountType.BIND, bind=mount_options, read_only=read_only)
     return {"mounts": (mount,)}
 
 
 def _volume(**options: object) -> dict[str, object]:
-    made = VolumeOptions(**options)  # type: ignore[arg-type]
-    return {"mounts": (Mount("/mnt", "vol", volume=made),)}
+    mount_options = VolumeOptions(**options)  # type: ignore[arg-type]
+    return {"mounts": (Mount("/mnt", "vol", volume=mount_options),)}
 
 
 def _mounted() -> dict[str, object]:
@@ -51,8 +51,8 @@ def _mounted() -> dict[str, object]:
 
 
 def _tmpfs(**options: object) -> dict[str, object]:
-    made = TmpfsOptions(**options)  # type: ignore[arg-type]
-    return {"mounts": (Mount("/mnt", type=MountType.TMPFS, tmpfs=made),)}
+    mount_options = TmpfsOptions(**options)  # type: ignore[arg-type]
+    return {"mounts": (Mount("/mnt", type=MountType.TMPFS, tmpfs=mount_options),)}
 
 
 def _privileges(**fields: object) -> dict[str, object]:
@@ -151,8 +151,8 @@ def _combined_arguments(names: Iterable[str]) -> dict[str, object]:
     for name in names:
         for key, value in SAMPLES[name].items():
             if isinstance(value, Privileges):
-                own = attrs.asdict(value, recurse=False)
-                privileges |= {one: own[one] for one in own if own[one] != _DEFAULTS[one]}
+                values = attrs.asdict(value, recurse=False)
+                privileges |= {one: values[one] for one in values if values[one] != _DEFAULTS[one]}
             elif key == "mounts":
                 [mount] = cast("tuple[Mount]", value)
                 mounts.append(attrs.evolve(mount, target=f"{mount.target}{len(mounts)}"))

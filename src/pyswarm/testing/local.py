@@ -178,11 +178,17 @@ class LocalSwarm(ApiObject, Closeable):
         self._state_dir = None if state_dir is None else checked_path(state_dir, "state_dir")
         self._states: dict[str, StateOf] = {}
         self._labels = labels or {}
-        given = {**options, "default_addr_pools": default_addr_pools, "subnet_size": subnet_size}
+        all_options = {
+            **options,
+            "default_addr_pools": default_addr_pools,
+            "subnet_size": subnet_size,
+        }
         shared = SharedOptions.__annotations__
-        self._options = {key: given[key] for key in given if key in shared}
+        self._options = {key: all_options[key] for key in all_options if key in shared}
         self._founder_options: dict[str, Any] = {
-            key: value for key, value in given.items() if key not in shared and value is not None
+            key: value
+            for key, value in all_options.items()
+            if key not in shared and value is not None
         }
         self._heartbeat_period = heartbeat_period
         self._running: dict[str, _Node] = {}
@@ -302,8 +308,8 @@ class LocalSwarm(ApiObject, Closeable):
             _check_virtual(options)
             if options.get("force_new_cluster"):
                 self._world.stop_checking()
-        given: dict[str, Any] = {**self._options_of(name), **options}
-        block = Cluster.open(self._states[name], **given)
+        all_options: dict[str, Any] = {**self._options_of(name), **options}
+        block = Cluster.open(self._states[name], **all_options)
         cluster = await self._start(name, block)
         if wait:
             await cluster.wait_ready(timeout=READY_S)

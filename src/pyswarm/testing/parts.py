@@ -72,8 +72,8 @@ async def check_storage(connect: Callable[[], Storage]) -> None:
             created = await cluster.configs.create("check", b"data")
         async with Cluster.open(storage=connect(), executor=CallableExecutor()) as cluster:
             await cluster.wait_ready()
-            found = await cluster.configs.get("check")
-            _expect(found.id == created.id, "a restarted node must find its objects")
+            config = await cluster.configs.get("check")
+            _expect(config.id == created.id, "a restarted node must find its objects")
 
     await _run(check)
 
@@ -130,8 +130,8 @@ async def check_transport(transport: Transport) -> None:
             async with joining as second:
                 data = bytes(range(256)) * 1024
                 await second.configs.create("check", data)
-                found = await first.configs.get("check")
-                _expect(await found.data() == data, "large messages must arrive unchanged")
+                config = await first.configs.get("check")
+                _expect(await config.data() == data, "large messages must arrive unchanged")
 
     await _run(check)
 

@@ -55,9 +55,9 @@ async def wants_a_command(bench: Bench) -> None:
 
 async def works_where_it_is_told(bench: Bench) -> None:
     assert await bench.run(_shell(bench, "pwd", dir="/")) == ["/"]
-    own = "test -e mine && echo shared; touch mine && echo writable"
+    script = "test -e mine && echo shared; touch mine && echo writable"
     for _ in range(2):  # each task works in a directory of its own
-        assert await bench.run(_shell(bench, own)) == ["writable"]
+        assert await bench.run(_shell(bench, script)) == ["writable"]
 
 
 async def keeps_volumes(bench: Bench) -> None:
@@ -103,8 +103,8 @@ async def gives_memory_to_write_to(bench: Bench) -> None:
 
 
 async def binds_what_is_there(bench: Bench) -> None:
-    there = (Mount("/mnt", "/", type=MountType.BIND),)
-    assert "etc" in await bench.run(_shell(bench, "ls ${PYSWARM_MOUNT_1:?}", mounts=there))
+    bind_mounts = (Mount("/mnt", "/", type=MountType.BIND),)
+    assert "etc" in await bench.run(_shell(bench, "ls ${PYSWARM_MOUNT_1:?}", mounts=bind_mounts))
     missing = (Mount("/mnt", "/proc/nonexistent", type=MountType.BIND),)
     assert await _refusal(bench, _shell(bench, "true", mounts=missing)) == (
         'invalid mount config for type "bind": bind source path does not exist: /proc/nonexistent'
@@ -200,8 +200,8 @@ async def manages_volumes(bench: Bench) -> None:
         return
     for _ in range(2):
         await executor.create_volume("kit-managed", {"for": "kit"})
-    (made,) = [volume for volume in await executor.volumes() if volume.name == "kit-managed"]
-    assert made.labels == {"for": "kit"}
+    (created,) = [volume for volume in await executor.volumes() if volume.name == "kit-managed"]
+    assert created.labels == {"for": "kit"}
     id = await bench.start(_shell(bench, "sleep 1000", mounts=(Mount("/data", "kit-managed"),)))
     assert "kit-managed" in executor.volumes_in_use
     try:

@@ -149,9 +149,9 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     test = pyfuncitem.obj
     if _seed_of(pyfuncitem) is None or not inspect.iscoroutinefunction(test):
         return None
-    given = pyfuncitem.funcargs
-    names = [name for name in inspect.signature(test).parameters if name in given]
-    _run_test("trio", test, **{name: given[name] for name in names})
+    arguments = pyfuncitem.funcargs
+    names = [name for name in inspect.signature(test).parameters if name in arguments]
+    _run_test("trio", test, **{name: arguments[name] for name in names})
     return True
 
 

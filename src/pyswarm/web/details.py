@@ -45,10 +45,10 @@ async def task_details(
     ]
     earlier.sort(key=lambda task: task.created_at, reverse=True)
     task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
-    why = None if stale else await cluster.explain(task.id)
+    explanation = None if stale else await cluster.explain(task.id)
     error = _error(task_with_error)
-    if why is not None and why.rejections:
-        error = {"error": specific_reason(why), "original": task.err}
+    if explanation is not None and explanation.rejections:
+        error = {"error": specific_reason(explanation), "original": task.err}
     return {
         "id": task.id,
         "name": label(task, nodes),
@@ -56,7 +56,7 @@ async def task_details(
         "node": task.node_id,
         **error,
         "now": _task_status(task, nodes, absent),
-        "why": None if why is None else explanation_dict(why),
+        "why": None if explanation is None else explanation_dict(explanation),
         "earlier": [{"id": task.id, **_task_status(task, nodes, absent)} for task in earlier],
         "events": _events(history, task.id, nodes),
     }
@@ -71,11 +71,11 @@ async def service_details(
     tasks: list[Task] = [
         handle.value for handle in await cluster.tasks.list(service=id, stale=stale)
     ]
-    found: Sequence[Explanation] = ()
+    explanations: Sequence[Explanation] = ()
     if not stale and any(map(is_unplaced, tasks)):
-        found = await cluster.explain(id)
+        explanations = await cluster.explain(id)
     waiting = {
-        explanation.reason: explanation for explanation in found if explanation.reason
+        explanation.reason: explanation for explanation in explanations if explanation.reason
     }  # each reason once
     failed = _last_failed(tasks)
     newest = {place_of(task): task for task in sorted(tasks, key=lambda other: other.created_at)}
@@ -158,21 +158,23 @@ def _task_status(task: Task, nodes: Mapping[str, str], absent: Container[str]) -
 
 def _events(history: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
     """Return the events of an object, and of the tasks of a service, newest first."""
-    found = [
+    events = [
         {"at": event.time, "text": text}
         for event in history
         if id in (event.id, getattr(event.new or event.old, "service_id", ""))
         and (text := describe_change(event.old, event.new, event.because, nodes))
     ]
-    return found[: -EVENTS_MAX - 1 : -1]
+    return events[: -EVENTS_MAX - 1 : -1]
 
 
-def explanation_dict(found: Explanation) -> dict[str, Any]:
+def explanation_dict(explanation: Explanation) -> dict[str, Any]:
     """Return an explanation as plain data."""
     return {
-        "node": found.node,
-        "reason": found.reason,
-        "lacks": [line for rejected in found.rejections.values() for line in together(rejected)],
+        "node": explanation.node,
+        "reason": explanation.reason,
+        "lacks": [
+            line for rejected in explanation.rejections.values() for line in together(rejected)
+        ],
         "ranking": [
             {
                 "node": candidate.node,
@@ -180,7 +182,7 @@ def explanation_dict(found: Explanation) -> dict[str, Any]:
                 "chosen": candidate.chosen,
                 "text": _describe_ranking(candidate),
             }
-            for candidate in found.ranking
+            for candidate in explanation.ranking
         ],
     }
 
@@ -216,16 +218,16 @@ async def what_if(cluster: DashboardSource, query: Mapping[str, Sequence[str]]) 
         changes.append(Scale(name, int(replicas)))
     if not changes:
         raise InvalidArgument("nothing would change", hint="drain=NODE, lose=NODE or scale=web=9")
-    found = await cluster.plan(changes)
+    prediction = await cluster.plan(changes)
     return {
-        "warning": found.warning,
-        "stops": [task.id for task in found.stopped],
+        "warning": prediction.warning,
+        "stops": [task.id for task in prediction.stopped],
         "starts": [
             {"service": row.service, "slot": row.slot, "node": row.node}
-            for row in found.placement.assignments
+            for row in prediction.placement.assignments
         ],
         "waits": [
             {"service": service, "count": count, "reason": reason}
-            for service, count, reason in found.placement.pending_counts()
+            for service, count, reason in prediction.placement.pending_counts()
         ],
     }

@@ -74,14 +74,14 @@ async def _users(
     cluster: DashboardSource, stale: bool, uses: Callable[[TaskSpec], Iterable[str]]
 ) -> dict[str, str]:
     """Return the names of the services that use each object, by the object's id."""
-    found: dict[str, list[str]] = {}
+    users: dict[str, list[str]] = {}
     for service in await cluster.services.list(stale=stale):
         for id in dict.fromkeys(uses(service.spec.task)):
-            found.setdefault(id, []).append(service.name)
+            users.setdefault(id, []).append(service.name)
     return {
         id: ", ".join(sorted(names)[:USERS_MAX])
         + (f" and {len(names) - USERS_MAX} more" if len(names) > USERS_MAX else "")
-        for id, names in found.items()
+        for id, names in users.items()
     }
 
 

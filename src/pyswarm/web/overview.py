@@ -47,42 +47,42 @@ class Overview:
         self.summarize(now)
         self.take()
 
-    def put(self, thing: Node | Service | Task) -> None:
+    def put(self, obj: Node | Service | Task) -> None:
         """Record the current version of an object. A version that is not newer than the known one
         is ignored."""
-        if thing.version <= self._versions.get(thing.id, -1):
+        if obj.version <= self._versions.get(obj.id, -1):
             return
-        if isinstance(thing, Task) and thing.spec.attachment is not None:
+        if isinstance(obj, Task) and obj.spec.attachment is not None:
             return  # it belongs to no service
-        self._versions[thing.id] = thing.version
-        if isinstance(thing, Task):
-            self._tasks.setdefault(thing.service_id, {})[thing.id] = thing
-            self._outdated[thing.service_id] = None
-            self._set("task", thing.id, task_row(thing) if is_current(thing) else None)
-        elif isinstance(thing, Service):
-            self._services[thing.id] = thing
-            self._outdated[thing.id] = None
+        self._versions[obj.id] = obj.version
+        if isinstance(obj, Task):
+            self._tasks.setdefault(obj.service_id, {})[obj.id] = obj
+            self._outdated[obj.service_id] = None
+            self._set("task", obj.id, task_row(obj) if is_current(obj) else None)
+        elif isinstance(obj, Service):
+            self._services[obj.id] = obj
+            self._outdated[obj.id] = None
         else:
-            self._on_node_change(self._nodes.get(thing.id), thing)
-            self._nodes[thing.id] = thing
-            self._set("node", thing.id, node_row(thing))
+            self._on_node_change(self._nodes.get(obj.id), obj)
+            self._nodes[obj.id] = obj
+            self._set("node", obj.id, node_row(obj))
 
-    def remove(self, thing: Node | Service | Task) -> None:
+    def remove(self, obj: Node | Service | Task) -> None:
         """Remove an object that no longer exists."""
-        self._versions.pop(thing.id, None)
-        if isinstance(thing, Task):
-            tasks = self._tasks.get(thing.service_id, {})
-            if tasks.pop(thing.id, None) is not None and not tasks:
-                del self._tasks[thing.service_id]
-            self._outdated[thing.service_id] = None
-            self._set("task", thing.id, None)
-        elif isinstance(thing, Service):
+        self._versions.pop(obj.id, None)
+        if isinstance(obj, Task):
+            tasks = self._tasks.get(obj.service_id, {})
+            if tasks.pop(obj.id, None) is not None and not tasks:
+                del self._tasks[obj.service_id]
+            self._outdated[obj.service_id] = None
+            self._set("task", obj.id, None)
+        elif isinstance(obj, Service):
             for table in (self._services, self._summaries, self._reasons):
-                table.pop(thing.id, None)
-            self._set("service", thing.id, None)
+                table.pop(obj.id, None)
+            self._set("service", obj.id, None)
         else:
-            self._on_node_change(self._nodes.pop(thing.id, None), None)
-            self._set("node", thing.id, None)
+            self._on_node_change(self._nodes.pop(obj.id, None), None)
+            self._set("node", obj.id, None)
 
     def _on_node_change(self, old: Node | None, new: Node | None) -> None:
         """Mark the services whose summary depends on this change of a node."""
@@ -130,14 +130,14 @@ class Overview:
 
     def take(self) -> dict[str, Any]:
         """Return the rows that changed since the last call, and the ids of removed ones."""
-        found: dict[str, Any] = {}
+        changes: dict[str, Any] = {}
         for kind, changed in self._changed.items():
             if rows := [row for row in changed.values() if row is not None]:
-                found[kind] = rows
+                changes[kind] = rows
             if gone := [id for id, row in changed.items() if row is None]:
-                found.setdefault("gone", {})[kind] = gone
+                changes.setdefault("gone", {})[kind] = gone
             changed.clear()
-        return found
+        return changes
 
     def _set(self, kind: str, id: str, row: Row | None) -> None:
         rows = self._rows[kind]
@@ -172,15 +172,15 @@ def node_row(node: Node) -> Row:
 
 def amounts(resources: Resources) -> list[tuple[str, float]]:
     """Return the resources that are not zero: nano-CPUs, bytes, and units of generic resources."""
-    found: list[tuple[str, float]] = [
+    pairs: list[tuple[str, float]] = [
         ("cpu", resources.nano_cpus),
         ("memory", resources.memory_bytes),
     ]
-    found += [
+    pairs += [
         (f"generic:{resource.kind}", resource.thousandths / UNIT or resource.amount // UNIT)
         for resource in resources.generic
     ]
-    return [(kind, amount) for kind, amount in found if amount]
+    return [(kind, amount) for kind, amount in pairs if amount]
 
 
 def service_row(

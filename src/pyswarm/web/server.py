@@ -129,18 +129,18 @@ class WebServer:
         return _static_file(path or "index.html")
 
     async def _answer_query(
-        self, what: str, id: str, query: Mapping[str, Sequence[str]]
+        self, query_kind: str, id: str, query: Mapping[str, Sequence[str]]
     ) -> Response:
         cluster, stale = self._find_cluster(), self.feed.is_stale
-        if what == "task":
-            found = await task_details(cluster, id, self.feed.history, stale=stale)
-        elif what == "service":
-            found = await service_details(cluster, id, self.feed.history, stale=stale)
-        elif what == "list":
-            found = await table(cluster, id, " ".join(query.get("search", ())), stale=stale)
+        if query_kind == "task":
+            result = await task_details(cluster, id, self.feed.history, stale=stale)
+        elif query_kind == "service":
+            result = await service_details(cluster, id, self.feed.history, stale=stale)
+        elif query_kind == "list":
+            result = await table(cluster, id, " ".join(query.get("search", ())), stale=stale)
         else:
-            found = await what_if(cluster, query)
-        return Response(200, document(found))
+            result = await what_if(cluster, query)
+        return Response(200, document(result))
 
     async def _metrics(self) -> Response:
         try:
@@ -190,10 +190,10 @@ def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
 def _static_file(path: str) -> Response:
     """Return a static file of the dashboard. All of them are in one directory."""
     suffix = path[path.rfind(".") :]
-    place = files("pyswarm.web") / "page" / path
-    if "/" in path or suffix not in CONTENT_TYPES or not place.is_file():
+    file = files("pyswarm.web") / "page" / path
+    if "/" in path or suffix not in CONTENT_TYPES or not file.is_file():
         return failure(404, f"there is no page {path!r}")
-    return Response(200, place.read_bytes(), f"{CONTENT_TYPES[suffix]}; charset=utf-8")
+    return Response(200, file.read_bytes(), f"{CONTENT_TYPES[suffix]}; charset=utf-8")
 
 
 # -- serving
@@ -224,9 +224,11 @@ def options(
     random token is created unless one is given.
     """
     try:
-        place = split(address, DEFAULT_PORT)
-        place = attrs.evolve(place, host="127.0.0.1" if place.host == "localhost" else place.host)
-        local = ip_address(place.host).is_loopback
+        host_port = split(address, DEFAULT_PORT)
+        host_port = attrs.evolve(
+            host_port, host="127.0.0.1" if host_port.host == "localhost" else host_port.host
+        )
+        local = ip_address(host_port.host).is_loopback
     except (InvalidArgument, ValueError):
         raise InvalidArgument(
             f"cannot serve the dashboard at {address!r}",
@@ -245,7 +247,7 @@ def options(
             absolute_path(certificate[1], "the key"),
         )
         files = str(cert), str(key)
-    return WebOptions(address=place, token=token, certificate=files)
+    return WebOptions(address=host_port, token=token, certificate=files)
 
 
 @asynccontextmanager
@@ -255,15 +257,15 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     Raises ``AlreadyExists`` if the address is taken, ``Unavailable`` if it cannot be used, and
     ``InvalidArgument`` for an unusable certificate.
     """
-    place = where.address
-    name = _public_host(place)
+    host_port = where.address
+    name = _public_host(host_port)
     context = None
     if not where.is_local or where.certificate is not None:
         context = server_context(where.certificate, name)
     web = WebServer(find, where.token, name)
     server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
     async with (
-        listening([ListenAddress(host=place.host, port=place.port)]) as (sock,),
+        listening([ListenAddress(host=host_port.host, port=host_port.port)]) as (sock,),
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(web.feed.run)
@@ -276,10 +278,11 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         nursery.cancel_scope.cancel()
 
 
-def _public_host(place: HostPort) -> str:
-    """Return the address or name by which others find a dashboard that is served at ``place``."""
+def _public_host(host_port: HostPort) -> str:
+    """Return the address or name by which others find a dashboard that is served at
+    ``host_port``."""
     try:
-        return advertise_address(None, place).host
+        return advertise_address(None, host_port).host
     except InvalidArgument:
         return gethostname()  # the host has several addresses, or none
 

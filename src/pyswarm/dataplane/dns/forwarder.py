@@ -96,10 +96,10 @@ async def _query_server(
     sent = number + question[2:]
     kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
     try:
-        [found, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
+        [infos, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
         # A socket for each question has a random port, which makes answers hard to spoof.
         with trio.socket.from_stdlib_socket(await open_socket(server[0], kind)) as sock:
-            await sock.connect(found[4])
+            await sock.connect(infos[4])
             if by_tcp:
                 return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]
             await sock.send(sent)

@@ -85,8 +85,8 @@ def parse_question(data: bytes) -> DnsQuestion:
 def encode_error(question: bytes, code: str) -> bytes:
     """Return an answer with an error code, such as ``SERVFAIL``, and no records. It repeats a
     well-formed question, because Go's resolver ignores any answer that does not."""
-    asked = question[2] & 0x79  # opcode and the bit "recursion desired"
-    head = bytes((asked | _ANSWER_BIT, 0x80 | int(RCODE.reverse[code])))
+    echoed_flags = question[2] & 0x79  # opcode and the bit "recursion desired"
+    head = bytes((echoed_flags | _ANSWER_BIT, 0x80 | int(RCODE.reverse[code])))
     end = HEAD_BYTES
     while end < len(question) and 0 < question[end] < 64:  # the labels of an uncompressed name
         end += 1 + question[end]
@@ -98,8 +98,8 @@ def encode_error(question: bytes, code: str) -> bytes:
 def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation: int = 0) -> bytes:
     """Return ``answer`` as a message. One that exceeds ``size`` bytes keeps the records that fit,
     for clients that never use TCP, and is marked as truncated. ``rotation`` rotates the records."""
-    asked = question.record
-    reply = asked.reply()
+    query = question.record
+    reply = query.reply()
     if not answer.exists:
         reply.header.rcode = RCODE.NXDOMAIN
     count = len(answer.records)
@@ -107,7 +107,7 @@ def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation:
     records = (answer.records[first:] + answer.records[:first])[:RECORDS_MAX]
     reply.add_answer(*_resource_records(records, question))
     reply.add_ar(*_resource_records(answer.more[:RECORDS_MAX], question))
-    if any(record.rtype == QTYPE.OPT for record in asked.ar):
+    if any(record.rtype == QTYPE.OPT for record in query.ar):
         reply.add_ar(EDNS0(udp_len=UDP_BYTES_MAX))
     data = bytes(reply.pack())
     if len(data) > size and answer.more:
@@ -131,9 +131,9 @@ def _truncate(reply: DNSRecord, size: int) -> bytes:
 
 
 def _resource_records(records: Iterable[Record], question: DnsQuestion) -> Iterable[RR]:
-    asked = question.name.rstrip(".").lower()
+    queried_name = question.name.rstrip(".").lower()
     for record in records:
-        name = question.record.q.qname if record.name == asked else DNSLabel(record.name)
+        name = question.record.q.qname if record.name == queried_name else DNSLabel(record.name)
         data = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(record.kind)
         value = data(record.value) if data is not None else SRV(0, 0, record.port, record.value)
         yield RR(name, getattr(QTYPE, record.kind), ttl=TTL_S, rdata=value)

@@ -66,8 +66,8 @@ def is_address(text: str) -> bool:
 
 
 def _number(options: Iterable[str], name: str, default: int, most: int) -> int:
-    found = [option.partition(":")[2] for option in options if option.startswith(f"{name}:")]
-    return min(max(int(found[-1]), 1), most) if found and found[-1].isdecimal() else default
+    values = [option.partition(":")[2] for option in options if option.startswith(f"{name}:")]
+    return min(max(int(values[-1]), 1), most) if values and values[-1].isdecimal() else default
 
 
 class ResolvFile:

@@ -72,11 +72,11 @@ class NameServer:
             question = messages.parse_question(data)
         except DnsError as refusal:
             return refusal.reply
-        found = answer_of(self._names, asker, question.name, question.kind)
-        if found is None:
+        result = answer_of(self._names, asker, question.name, question.kind)
+        if result is None:
             return None
-        reply = self._write(question, found, by_tcp=by_tcp)
-        if len(found.records) <= 1 and len(self._cache) < CACHED_MAX:
+        reply = self._write(question, result, by_tcp=by_tcp)
+        if len(result.records) <= 1 and len(self._cache) < CACHED_MAX:
             self._cache[key] = reply[2:]
         return reply
 
@@ -109,7 +109,7 @@ class NameServer:
     # -- UDP
 
     async def _serve_udp(self, state: _ClientState, sock: trio.socket.SocketType) -> None:
-        second, asked = 0, 0
+        second, question_count = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -118,8 +118,8 @@ class NameServer:
                     except OSError:
                         continue  # an earlier client is gone
                     now = int(trio.current_time())
-                    second, asked = now, asked + 1 if now == second else 1
-                    if asked > QUESTIONS_PER_S:
+                    second, question_count = now, question_count + 1 if now == second else 1
+                    if question_count > QUESTIONS_PER_S:
                         continue
                     reply = self.answer(state.asker, data)
                     if reply is None:

@@ -63,10 +63,12 @@ class LoopbackProxies:
             self._wildcard_ports.pop(id, None)
         elif kind == "member" and network is not None and id in network.members:
             member = network.members[id]
-            found = [port for port in member.ports if port.name == WIDE]
-            if found:
+            wildcard = [port for port in member.ports if port.name == WIDE]
+            if wildcard:
                 ports = self._wildcard_ports.setdefault(member.service_id, {})
-                ports.update({Port(str(port.protocol), port.target_port): None for port in found})
+                ports.update(
+                    {Port(str(port.protocol), port.target_port): None for port in wildcard}
+                )
 
     # -- in the mesh's thread
 

@@ -193,7 +193,7 @@ class Mesh:
     def publish(self, task: Task) -> tuple[PortConfig, ...]:
         """Forward the ports that a task publishes on its own node alone to its network namespace.
         Return them with their numbers; :meth:`withdraw` closes them."""
-        found: list[PortConfig] = []
+        opened: list[PortConfig] = []
         for published in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
             if (
                 published.publish_mode is not PublishMode.HOST
@@ -205,14 +205,14 @@ class Mesh:
                 or self._previous_port(task, published)
                 or free_port(str(published.protocol))
             )
-            found.append(attrs.evolve(published, published_port=number))
+            opened.append(attrs.evolve(published, published_port=number))
             port = Port(str(published.protocol), number)
             target = Target(task.id, self._agent.node_id, "", published.target_port)
             forward = self._on_host.get(port) or Forward(
                 task.service_id, task.service_name, published.target_port
             )
             self._set_host_targets(port, forward, (*forward.targets, target))
-        return tuple(found)
+        return tuple(opened)
 
     def _previous_port(self, task: Task, port: PortConfig) -> int:
         """Return the number that this node chose for a task's port before it restarted, or 0."""
@@ -242,11 +242,11 @@ class Mesh:
         """Close ports for a moment before a task starts, so that it can bind them: those that its
         service is known to bind, and published ones that a failed task may have needed itself."""
         ports = self._loopback_proxies.wildcard_ports(task.service_id) if self.shares_host else ()
-        own = await self._own_ports(task)
-        if not (ports or own) or self._loop is None:
+        own_ports = await self._own_ports(task)
+        if not (ports or own_ports) or self._loop is None:
             return
         self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
-        self._loop.post(self._make_way, own)
+        self._loop.post(self._make_way, own_ports)
         await self._flush(self._loop)
 
     async def open_for(self, task: Task) -> None:
@@ -256,17 +256,17 @@ class Mesh:
         if ports and self.shares_host and isinstance(executor, ReachesTasks):
             for port in ports:
                 with suppress(SwarmError):
-                    place = await executor.reach(task.id, port.number, port.protocol)
-                    if place is not None and not occupies(place, port):
+                    address = await executor.reach(task.id, port.number, port.protocol)
+                    if address is not None and not occupies(address, port):
                         self._post(self._open, port)
         if self._loop is not None and task.endpoint is not None and task.endpoint.ports:
             await self._flush(self._loop)
 
     async def _flush(self, loop: PollLoop) -> None:
         """Wait until the loop's thread has run everything that was posted to it."""
-        over = trio.Event()
-        loop.post(self._post_to_node, over.set)
-        await over.wait()
+        finished = trio.Event()
+        loop.post(self._post_to_node, finished.set)
+        await finished.wait()
 
     async def drain(self, task_id: str, limit: float) -> None:
         """Wait until the task's connections are idle, for at most ``limit`` seconds, before it is
@@ -277,10 +277,10 @@ class Mesh:
             return
         if not any(port.publish_mode is PublishMode.INGRESS for port in task.endpoint.ports):
             return
-        over = trio.Event()
+        finished = trio.Event()
         with trio.move_on_after(limit):
-            self._loop.post(self._drain, task_id, limit, lambda: self._post_to_node(over.set))
-            await over.wait()
+            self._loop.post(self._drain, task_id, limit, lambda: self._post_to_node(finished.set))
+            await finished.wait()
 
     async def _own_ports(self, task: Task) -> list[Port]:
         """Return the published ports that a failed task of the service may have needed itself.
@@ -396,13 +396,13 @@ class Mesh:
         ] + [self._tunnels.relays]
 
         def relays() -> list[Relay]:
-            return [relay for some in all_relays for relay, id in some.items() if id == task_id]
+            return [relay for group in all_relays for relay, id in group.items() if id == task_id]
 
         drain(self._loop, relays, limit, done)
 
-    def _finish_lookup(self, asked: tuple[str, StreamRequest], place: SocketAddress | None) -> None:
-        for found in self._pending_lookups.pop(asked):
-            found(place)
+    def _finish_lookup(self, key: tuple[str, StreamRequest], address: SocketAddress | None) -> None:
+        for callback in self._pending_lookups.pop(key):
+            callback(address)
 
     def _clear_addresses(self) -> None:
         assert self._tunnels is not None
@@ -468,31 +468,31 @@ class Mesh:
             self._loop.post(opened, channel)
 
     async def _find(self, peer: str, wanted: StreamRequest) -> None:
-        place: SocketAddress | None = None
+        address: SocketAddress | None = None
         port = self._published_port(wanted, is_own=not peer)
         if port is None and not self._shares_network(peer, wanted):
             pass  # other nodes reach only published ports, and tasks on their own networks
         elif not isinstance(self._executor, ReachesTasks):
-            place = (self._own_host, port.published_port) if port is not None else None
+            address = (self._own_host, port.published_port) if port is not None else None
         else:
             try:
-                place = await self._executor.reach(wanted.task_id, wanted.port, wanted.protocol)
+                address = await self._executor.reach(wanted.task_id, wanted.port, wanted.protocol)
             except SwarmError:
                 pass  # the task has ended
             except Exception:
                 logger.exception("executor: where task %s listens is not known", wanted.task_id)
         if self._loop is not None:
-            self._loop.post(self._finish_lookup, (peer, wanted), place)
+            self._loop.post(self._finish_lookup, (peer, wanted), address)
 
     def _shares_network(self, peer: str, wanted: StreamRequest) -> bool:
         """Return whether the task is on a network of the node that asks."""
         task = self._agent.task(wanted.task_id)
         known = self._loopback_proxies.view.networks
-        found = (
+        networks = (
             [known.get(network.network_id) for network in task.networks] if task is not None else []
         )
         return any(
-            network is not None and (not peer or peer in network.members) for network in found
+            network is not None and (not peer or peer in network.members) for network in networks
         )
 
     def _published_port(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:

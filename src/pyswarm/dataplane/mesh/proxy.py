@@ -70,9 +70,9 @@ class ProxyCallbacks(Protocol):
         ...
 
 
-def occupies(place: SocketAddress, port: Port) -> bool:
-    """Return whether a task that listens at ``place`` has bound the host's published port."""
-    host, number = place
+def occupies(address: SocketAddress, port: Port) -> bool:
+    """Return whether a task that listens at ``address`` has bound the host's published port."""
+    host, number = address
     return number == port.number and not is_own_address(host) and is_local_address(host)
 
 
@@ -179,27 +179,34 @@ class Proxy(ABC):
     def _open_after_task_listens(self, began: float) -> None:
         """Open the port when a task of this node listens elsewhere. Without other nodes there is
         nobody else to forward to, so the task may take as long as it needs."""
-        here = [target for target in self.forward.targets if self.callbacks.is_here(target)]
+        local_targets = [
+            target for target in self.forward.targets if self.callbacks.is_here(target)
+        ]
         waited = self.loop.now - began
-        if self._listeners or self.is_closed or (self.callbacks.is_standalone and not here):
+        if (
+            self._listeners
+            or self.is_closed
+            or (self.callbacks.is_standalone and not local_targets)
+        ):
             self._is_opening = False
             return
-        if not here or (waited >= FIRST_LISTEN_S and not self.callbacks.is_standalone):
+        if not local_targets or (waited >= FIRST_LISTEN_S and not self.callbacks.is_standalone):
             self.open()
             return
 
-        def found(place: SocketAddress | None) -> None:
-            if place is None:
+        def found(address: SocketAddress | None) -> None:
+            if address is None:
                 pause = min(max(RETRY_S, waited / 20), REBIND_S)
                 self.loop.call_later(pause, lambda: self._open_after_task_listens(began))
-            elif occupies(place, self.port):
+            elif occupies(address, self.port):
                 self._is_opening = False  # the task answers clients itself
                 self.loop.call_later(REBIND_S, self._open_soon)
             else:
                 self.open()
 
         self.callbacks.locate(
-            StreamRequest(here[0].task_id, here[0].port, self.port.protocol), found
+            StreamRequest(local_targets[0].task_id, local_targets[0].port, self.port.protocol),
+            found,
         )
 
     def _stop_listening(self) -> None:

@@ -42,26 +42,26 @@ def open_socket(loop: PollLoop, host: str, kind: int) -> tuple[socket.socket, st
 def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> list[socket.socket]:
     """Return a socket bound to ``port`` for each of ``hosts``, without IPv6 where the system has
     none; TCP sockets listen. Raises ``OSError`` if a port is taken, and closes all sockets then."""
-    found: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     try:
         for host in hosts:
             try:
-                found.append(open_socket(loop, host, kind)[0])
+                sockets.append(open_socket(loop, host, kind)[0])
             except OSError:
                 if ":" in host:
                     continue  # this system has no IPv6
                 raise
             try:
-                _bind(found[-1], host.removesuffix(ROUTER_ZONE), port)
+                _bind(sockets[-1], host.removesuffix(ROUTER_ZONE), port)
             except OSError as error:
                 if ":" not in host or error.errno != errno.EADDRNOTAVAIL:
                     raise
-                found.pop().close()  # IPv6 is switched off
+                sockets.pop().close()  # IPv6 is switched off
     except OSError:
-        for sock in found:
+        for sock in sockets:
             sock.close()
         raise
-    return found
+    return sockets
 
 
 def _bind(sock: socket.socket, host: str, port: int) -> None:

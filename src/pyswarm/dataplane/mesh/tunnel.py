@@ -99,7 +99,7 @@ class Tunnel:
         self._on_request, self._on_closed = on_request, on_closed
         self._tls: ssl.SSLObject = channel.tls
         self._incoming, self._outgoing = channel.incoming, channel.outgoing
-        self._last = 0
+        self._last_number = 0
         self._queue: list[bytes] = []
         self._unsent = b""
         self._head = b""
@@ -107,14 +107,14 @@ class Tunnel:
         """The stream and kind of the frame that is being received, and its missing bytes."""
         self._request_bytes = b""
         self._fd = self.sock.fileno()
-        loop.watch(self._fd, IN, self._ready)
+        loop.watch(self._fd, IN, self._handle_event)
         loop.post(self._decrypt)  # data that arrived with the end of the handshake
 
     def ask(self, request: StreamRequest, answered: Callable[[bool], None]) -> TunnelStream:
         """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
         other end does not answer."""
-        self._last += 1
-        stream = self.streams[self._last] = TunnelStream(self, self._last)
+        self._last_number += 1
+        stream = self.streams[self._last_number] = TunnelStream(self, self._last_number)
         stream.on_answer = answered
         self.send_frame(stream.number, OPEN, request.to_bytes())
         return stream
@@ -170,7 +170,7 @@ class Tunnel:
             self.is_blocked = bool(self._unsent)
             self.loop.change(self._fd, IN | OUT if self.is_blocked else IN)
 
-    def _ready(self, event: int) -> None:
+    def _handle_event(self, event: int) -> None:
         if event & OUT and self._unsent:
             self._send()
             while self.waiting and not self.is_blocked and self.is_open:
@@ -200,14 +200,14 @@ class Tunnel:
         plain, incoming, tls, size = self.loop.plain, self._incoming, self._tls, 0
         while self.is_open and incoming.pending:  # empty reads cost an exception
             try:
-                got = int(tls.read(RECORD_BYTES, plain[size:]))
+                count = int(tls.read(RECORD_BYTES, plain[size:]))
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLError:
-                got = 0
-            if not got:
+                count = 0
+            if not count:
                 self.close()
-            size += got
+            size += count
             if len(plain) - size < RECORD_BYTES:
                 self._parse_frames(plain[:size])
                 size = 0
@@ -215,20 +215,21 @@ class Tunnel:
             self._parse_frames(plain[:size])
 
     def _parse_frames(self, data: memoryview) -> None:
-        at, size, streams = 0, len(data), self.streams
-        while at < size and self.is_open:
-            if self._missing_bytes or self._head or size - at < HEAD.size:
-                at += self._continue_frame(data[at:])
+        offset, size, streams = 0, len(data), self.streams
+        while offset < size and self.is_open:
+            if self._missing_bytes or self._head or size - offset < HEAD.size:
+                offset += self._continue_frame(data[offset:])
                 continue
-            number, word = HEAD.unpack_from(data, at)
-            at += HEAD.size
-            if word <= LENGTH_MAX and at + word <= size:  # a whole frame of data, as most are
+            number, kind_and_length = HEAD.unpack_from(data, offset)
+            offset += HEAD.size
+            # Most frames are whole and of the kind DATA, which is 0, so this is their length.
+            if kind_and_length <= LENGTH_MAX and offset + kind_and_length <= size:
                 stream = streams.get(number)
                 if stream is not None:
-                    stream.receive(data[at : at + word])
-                at += word
+                    stream.receive(data[offset : offset + kind_and_length])
+                offset += kind_and_length
             else:
-                self._begin_frame(number, word)
+                self._begin_frame(number, kind_and_length)
 
     def _continue_frame(self, data: memoryview) -> int:
         """Read more of an incomplete frame, or of its header; return how many bytes."""
@@ -244,9 +245,9 @@ class Tunnel:
             self._begin_frame(*HEAD.unpack(head))
         return len(part)
 
-    def _begin_frame(self, number: int, word: int) -> None:
+    def _begin_frame(self, number: int, kind_and_length: int) -> None:
         """Handle the head of a frame."""
-        kind, length = word >> 24, word & LENGTH_MAX
+        kind, length = kind_and_length >> 24, kind_and_length & LENGTH_MAX
         stream = self.streams.get(number)
         if kind == DATA or (kind == OPEN and length <= REQUEST_BYTES_MAX):
             self._number, self._kind, self._missing_bytes = number, kind, length
@@ -272,12 +273,12 @@ class Tunnel:
         self._request_bytes += part
         if self._missing_bytes:
             return
-        word, self._request_bytes = self._request_bytes, b""
+        encoded, self._request_bytes = self._request_bytes, b""
         if self._on_request is None or stream is not None:
             self.close()
             return
         stream = self.streams[self._number] = TunnelStream(self, self._number)
-        self._on_request(stream, word)
+        self._on_request(stream, encoded)
 
 
 class TunnelStream(RelayEnd):

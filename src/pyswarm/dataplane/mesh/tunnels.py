@@ -142,14 +142,16 @@ class TunnelPool:
             self.places[peer, request] = place
             connect(self.loop, place, lambda sock: self._answer(stream, peer, request, sock))
 
-        place = self.places.get((peer, request))
-        if place is not None:
-            found(place)
+        address = self.places.get((peer, request))
+        if address is not None:
+            found(address)
         else:
             self._node.locate(request, found, peer=peer)
 
-    def _serve_datagrams(self, stream: TunnelStream, place: SocketAddress) -> None:
-        way = connect_datagrams(self.loop, place, stream.send_datagram) if stream.is_open else None
+    def _serve_datagrams(self, stream: TunnelStream, address: SocketAddress) -> None:
+        way = (
+            connect_datagrams(self.loop, address, stream.send_datagram) if stream.is_open else None
+        )
         if way is None:
             stream.drop()
             return
@@ -178,8 +180,8 @@ class TunnelPool:
     def _sweep(self) -> None:
         for relay in [relay for relay in self.relays if relay.is_stale()]:
             relay.close()
-        for tunnel, kept in list(self._open.items()):
-            if not tunnel.streams and self.loop.now - tunnel.since > kept:
+        for tunnel, idle_limit in list(self._open.items()):
+            if not tunnel.streams and self.loop.now - tunnel.since > idle_limit:
                 tunnel.close()
         self.loop.call_later(SWEEP_S, self._sweep)
 

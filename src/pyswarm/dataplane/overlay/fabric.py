@@ -107,7 +107,7 @@ class Fabric:
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
         the same call may be repeated."""
-        balances = [[item for item in some if isinstance(item, Balance)] for some in (gone, new)]
+        balances = [[item for item in rules if isinstance(item, Balance)] for rules in (gone, new)]
         filters.apply(filters.balancer_script(*balances))
         forget_flows(*balances)
         replaced = [added.network_id for added in new if isinstance(added, Segment)]
@@ -121,8 +121,8 @@ class Fabric:
 
     def bridge_of(self, network_id: str) -> str:
         """Return the name of a network's bridge, or "" if this node does not have the network."""
-        found = self._segments.get(network_id)
-        return _bridge(found) if found is not None else ""
+        segment = self._segments.get(network_id)
+        return _bridge(segment) if segment is not None else ""
 
     def add_bridge(self, name: str, mtu: int = MTU_USUAL, **fields: Any) -> int:
         """Make a bridge that is up; return its index."""
@@ -188,8 +188,8 @@ class Fabric:
                         self._host_mtu(self._on_host, rule.host)
                         - tunnels.OVERHEAD_BYTES[":" in rule.host]
                     )
-                    places = self.links, self._on_host, self.namespace
-                    self._tunnels = tunnels.WireGuardInterface(rule, self._key, *places, mtu)
+                    handles = self.links, self._on_host, self.namespace
+                    self._tunnels = tunnels.WireGuardInterface(rule, self._key, *handles, mtu)
                     namespaces.close_sockets_on_fork(self.namespace)
                 self._tunnels.set_secret(rule.secret)
             case Peer():
@@ -281,12 +281,12 @@ class Fabric:
 
     def _host_mtu(self, links: IPRoute, host: str) -> int:
         """Return the MTU of the interface with this address, or else of the default route."""
-        found = [
+        indexes = [
             info.get("index") for info in dump_consistently(lambda: links.get_addr(address=host))
         ]
-        if not found:
-            found = [route.get("oif") for route in dump_consistently(links.get_default_routes)]
-        for index in found:
+        if not indexes:
+            indexes = [route.get("oif") for route in dump_consistently(links.get_default_routes)]
+        for index in indexes:
             if index:
                 return int(links.get_links(index)[0].get("mtu"))
         return MTU_USUAL

@@ -53,9 +53,9 @@ another: only connections to virtual IPs are forwarded, within their network."""
 def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
     """Return the script that removes the virtual IPs ``gone`` and adds or replaces ``new``."""
     lines: list[str] = []
-    kept = {added.address for added in new}
+    remaining = {added.address for added in new}
     for rule in gone:
-        if rule.address not in kept:
+        if rule.address not in remaining:
             table, chain = _map_and_chain(rule.address)
             lines += [  # added first, since an earlier attempt may have removed them already
                 f"add chain inet pyswarm {chain}",
@@ -154,9 +154,9 @@ def tables() -> list[str]:
 def sweep() -> None:
     """Remove the tables that ended nodes left in the calling thread's namespace. A node's link has
     the same name as its table, and disappears with the node, even if the node is killed."""
-    found = tables()
+    existing = tables()
     links = [name for _, name in socket.if_nameindex()]
-    for name in found:
+    for name in existing:
         if name.startswith(NAME) and name not in links:
             with suppress(OSError):  # another node may remove it at the same time
                 apply(f"delete table ip {name}")
@@ -170,5 +170,5 @@ def _nft(*words: str, script: str = "") -> str:
 
 
 def _map_and_chain(address: str) -> tuple[str, str]:
-    found = ip_address(address)
-    return f"services{found.version}", f"to_{found.packed.hex()}"
+    parsed = ip_address(address)
+    return f"services{parsed.version}", f"to_{parsed.packed.hex()}"

@@ -38,11 +38,11 @@ def _forget(family: int, targets: dict[str, bool]) -> None:
     with NFCTSocket(nfgen_family=family) as flows:
         for flow in list(flows.dump()):
             sent, answered = flow.get_attr("CTA_TUPLE_ORIG"), flow.get_attr("CTA_TUPLE_REPLY")
-            there = NFCTAttrTuple.from_netlink(family, answered).saddr
+            reply_source = NFCTAttrTuple.from_netlink(family, answered).saddr
             first = NFCTAttrTuple.from_netlink(family, sent)
-            if there not in targets or there == first.daddr:
+            if reply_source not in targets or reply_source == first.daddr:
                 continue
-            if targets[there] or first.proto == socket.IPPROTO_UDP:
+            if targets[reply_source] or first.proto == socket.IPPROTO_UDP:
                 try:
                     flows.entry("del", tuple_orig=first)
                 except NetlinkError as error:

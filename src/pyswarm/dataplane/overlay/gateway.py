@@ -96,11 +96,11 @@ class Gateway:
 def _used_networks(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
     """Return the IPv4 addresses of peers and name servers, and the destinations of the host's
     routes except the default."""
-    found = []
+    networks = []
     for host in (*peers, *(host for host, _ in ResolvFile().read().servers)):
         with suppress(ValueError):  # a name or an IPv6 address
-            found.append(IPv4Network(host))
+            networks.append(IPv4Network(host))
     for route in dump_consistently(lambda: links.get_routes(family=socket.AF_INET)):
         if (to := route.get("dst")) and route.get("dst_len"):
-            found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
-    return found
+            networks.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
+    return networks

@@ -88,17 +88,19 @@ class Kernel:
         which the host reaches the task.
         """
         address = self._gateway.lease()
-        own = namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
+        descriptor = (
+            namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
+        )
         try:
-            taken = self._fabric.clear(own) if namespace is not None else []
+            taken = self._fabric.clear(descriptor) if namespace is not None else []
             names = (name for number in count() if (name := f"eth{number}") not in taken)
             plugs = [attrs.evolve(plug, name=next(names)) for plug in plugs]
             last = self._gateway.plug(
                 next(names), address, has_default_route=has_default_route, more=other
             )
-            return own, self._fabric.plug(own, [*plugs, last]), address
+            return descriptor, self._fabric.plug(descriptor, [*plugs, last]), address
         except BaseException:
-            os.close(own)
+            os.close(descriptor)
             self._gateway.release(address)
             raise
 

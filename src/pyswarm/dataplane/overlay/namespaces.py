@@ -79,9 +79,9 @@ def close_sockets_on_fork(namespace: int) -> None:
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # another thread may close it
             if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
-                found = fcntl.ioctl(descriptor, SIOCGSKNS)
-                is_inside = os.path.samestat(os.fstat(found), wanted)
-                os.close(found)
+                socket_namespace = fcntl.ioctl(descriptor, SIOCGSKNS)
+                is_inside = os.path.samestat(os.fstat(socket_namespace), wanted)
+                os.close(socket_namespace)
                 if is_inside:
                     fork.close_on_fork(descriptor)
 

@@ -42,16 +42,16 @@ class Pings:
 
     def take_replies(self) -> dict[str, None]:
         """Return the addresses that have answered since the last call."""
-        found: dict[str, None] = {}
+        answered: dict[str, None] = {}
         for sock in self._sockets.values():
             while True:
                 try:
-                    found[sock.recvfrom(64)[1][0]] = None
+                    answered[sock.recvfrom(64)[1][0]] = None
                 except BlockingIOError:
                     break
                 except OSError:
                     continue  # a router reports that an address is unreachable
-        return found
+        return answered
 
     def close(self) -> None:
         """Close the sockets."""

@@ -62,11 +62,11 @@ def enter(user_namespace: int) -> None:
         call(libc.prctl(PR_CAP_AMBIENT, *words))
 
 
-def run(script: str, given: "list[int]") -> None:
-    namespace = "".join(f"/proc/self/fd/{fd}" for fd in given)
+def run(script: str, received_fds: "list[int]") -> None:
+    namespace = "".join(f"/proc/self/fd/{fd}" for fd in received_fds)
     env = {**os.environ, "LC_ALL": "C", "NAMESPACE": namespace}
     done = subprocess.run(
-        ["sh", "-e"], input=script, env=env, pass_fds=given, capture_output=True, text=True
+        ["sh", "-e"], input=script, env=env, pass_fds=received_fds, capture_output=True, text=True
     )
     if done.returncode != 0:
         raise OSError(done.stderr.strip().rpartition("\n")[2] or "it failed")
@@ -74,24 +74,26 @@ def run(script: str, given: "list[int]") -> None:
 
 def open_sockets(kind: int, count: int) -> "list[int]":
     """Return sockets that can be bound to addresses which do not exist yet."""
-    made = []
+    opened = []
     for _ in range(count):
         sock = socket.socket(socket.AF_INET, kind)
         sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
-        made.append(sock.detach())
-    return made
+        opened.append(sock.detach())
+    return opened
 
 
-def handle_request(command: str, words: "list[Any]", given: "list[int]", home: int) -> "list[int]":
+def handle_request(
+    command: str, words: "list[Any]", received_fds: "list[int]", home: int
+) -> "list[int]":
     """Carry out a request; return the descriptors for the answer."""
     if command == "run":
-        run(words[0], given)
+        run(words[0], received_fds)
         return []
     try:
         if command == "new":
             call(libc.unshare(CLONE_NEWNET))
             return [os.open(OWN_NAMESPACE, os.O_RDONLY)]
-        for namespace in given:
+        for namespace in received_fds:
             call(libc.setns(namespace, CLONE_NEWNET))
         return open_sockets(*words)
     finally:
@@ -101,19 +103,19 @@ def handle_request(command: str, words: "list[Any]", given: "list[int]", home: i
 def serve(connection: socket.socket) -> None:
     home, guarded = os.open(OWN_NAMESPACE, os.O_RDONLY), []
     while True:
-        packet, given, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, 1)
+        packet, received_fds, _, _ = socket.recv_fds(connection, PACKET_BYTES_MAX, 1)
         if not packet:
             break
-        (command, *words), made, error = json.loads(packet), [], ""
+        (command, *words), opened, error = json.loads(packet), [], ""
         if command == "guard":
-            guarded += [os.dup(fd) for fd in given]
+            guarded += [os.dup(fd) for fd in received_fds]
         else:
             try:
-                made = handle_request(command, words, given, home)
+                opened = handle_request(command, words, received_fds, home)
             except OSError as problem:
                 error = problem.strerror or str(problem)
-        socket.send_fds(connection, [json.dumps(error).encode()], made)
-        for descriptor in (*given, *made):
+        socket.send_fds(connection, [json.dumps(error).encode()], opened)
+        for descriptor in (*received_fds, *opened):
             os.close(descriptor)
     for process in guarded:
         try:

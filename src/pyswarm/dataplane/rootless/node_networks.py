@@ -133,8 +133,8 @@ class NodeNetworks(overlay.TaskNetworks):
                     )
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
-        found, address = self._plugged[task.id]
-        return Attachment(found, address + ROUTER_ZONE, space.owner)
+        descriptor, address = self._plugged[task.id]
+        return Attachment(descriptor, address + ROUTER_ZONE, space.owner)
 
     async def open_resolver(self, task: Task) -> Sequence[socket.socket]:
         """Open the sockets of an attached task's DNS server. The task sends questions to port 53,

@@ -252,15 +252,21 @@ class UserNamespace:
             f"link set {veth} up",
             f"route add {address} dev {veth}",
             *[f"route replace local {subnet} dev lo table local" for _, subnet in networks],
-            *[f"route replace {own} dev {veth} table local" for own, _ in networks],
+            *[
+                f"route replace {task_address} dev {veth} table local"
+                for task_address, _ in networks
+            ],
         ]
         inner = [
             "link set lo up",
             f"address add {address}/32 dev eth0",
-            *[f"address add {own}/32 dev eth0" for own, _ in networks],
+            *[f"address add {task_address}/32 dev eth0" for task_address, _ in networks],
             "link set eth0 up",
             f"route add {gateway} dev eth0",
-            *[f"route add {subnet} via {gateway} src {own}" for own, subnet in networks],
+            *[
+                f"route add {subnet} via {gateway} src {task_address}"
+                for task_address, subnet in networks
+            ],
             *([f"route add default via {gateway}"] if has_default_route else []),
         ]
         same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
@@ -299,14 +305,14 @@ class UserNamespace:
         if namespace is not None:
             return self._sockets(kind, 1, namespace)[0]
         with self._opening:
-            kept = self._spare_sockets.setdefault(kind, [])
-            if not kept:
-                kept += self._sockets(kind, SOCKET_BATCH)
-            return kept.pop()
+            spares = self._spare_sockets.setdefault(kind, [])
+            if not spares:
+                spares += self._sockets(kind, SOCKET_BATCH)
+            return spares.pop()
 
     def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
-        found = self._request(["open", int(kind), count], *namespace, line=1)
-        return [fork.close_on_fork(socket.socket(fileno=program)) for program in found]
+        descriptors = self._request(["open", int(kind), count], *namespace, line=1)
+        return [fork.close_on_fork(socket.socket(fileno=program)) for program in descriptors]
 
     # -- processes
 
@@ -321,7 +327,7 @@ class UserNamespace:
     def _stop_processes(self) -> None:
         for sock in (
             *self._connections,
-            *[spare for kept in self._spare_sockets.values() for spare in kept],
+            *[spare for spares in self._spare_sockets.values() for spare in spares],
         ):
             sock.close()
         self._spare_sockets.clear()

@@ -44,9 +44,10 @@ class JsonType:
 
     def reject(self, value: Any, where: str) -> NoReturn:
         """Raise Go's error for a value of the wrong type."""
-        place = f"struct field {where}" if where else "value"
+        location = f"struct field {where}" if where else "value"
         raise WrongType(
-            f"json: cannot unmarshal {self.describe(value)} into Go {place} of type {self.go_name}"
+            f"json: cannot unmarshal {self.describe(value)} into Go {location} "
+            f"of type {self.go_name}"
         )
 
     def describe(self, value: Any) -> str:
@@ -113,8 +114,8 @@ class _Bytes(JsonType):
                 return data
         except ValueError:
             pass
-        place = gojson.base64_error_position(plain)
-        raise WrongType(f"illegal base64 data at input byte {place}")
+        position = gojson.base64_error_position(plain)
+        raise WrongType(f"illegal base64 data at input byte {position}")
 
 
 ANY = JsonType()

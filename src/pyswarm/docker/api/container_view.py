@@ -127,17 +127,17 @@ _DAY_S = 24 * 3600
 
 def format_duration(seconds: float) -> str:
     """Format a duration like Docker."""
-    whole = max(int(seconds), 0)
-    if whole < 1:
+    whole_seconds = max(int(seconds), 0)
+    if whole_seconds < 1:
         return "Less than a second"
-    if 60 <= whole < 120:
+    if 60 <= whole_seconds < 120:
         return "About a minute"
-    if 3600 <= whole < 7200:
+    if 3600 <= whole_seconds < 7200:
         return "About an hour"
     for below, size, unit in _UNITS:
-        if whole < below:
-            return _pluralize(whole // size, unit)
-    days = whole // _DAY_S
+        if whole_seconds < below:
+            return _pluralize(whole_seconds // size, unit)
+    days = whole_seconds // _DAY_S
     for below, size, unit in _LONG_UNITS:
         if days < below:
             return _pluralize(days // size, unit)
@@ -223,7 +223,7 @@ def _show_state(container: Container) -> dict[str, Any]:
 
 
 def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
-    shown = show_container(spec)
+    container_json = show_container(spec)
     ports = _exposed_ports(published_on_host(container.task.port_status))
     return {
         "Hostname": spec.hostname or container.id[:12],
@@ -238,7 +238,7 @@ def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
         "StdinOnce": False,
         "Env": list(spec.env),
         "Cmd": list(spec.args) or None,
-        **nonnull(Healthcheck=shown.get("Healthcheck")),
+        **nonnull(Healthcheck=container_json.get("Healthcheck")),
         "Image": image_of(spec),
         "Volumes": None,
         "WorkingDir": spec.dir,
@@ -250,7 +250,7 @@ def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
 
 
 def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
-    task, shown = container.task, show_container(spec)
+    task, container_json = container.task, show_container(spec)
     limits, log = task.spec.resources.limits, task.log_driver or task.spec.log_driver
     dns = spec.dns
     return {
@@ -294,7 +294,7 @@ def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, An
         "MemorySwap": 2 * limits.memory_bytes,
         "OomKillDisable": False,
         "PidsLimit": limits.pids or spec.pids_limit or None,
-        "Ulimits": shown.get("Ulimits", []),
+        "Ulimits": container_json.get("Ulimits", []),
         "Mounts": [show_mount(mount) for mount in spec.mounts],
         **nonnull(Init=spec.init),
         **omitempty(Sysctls=dict(spec.sysctls)),
@@ -303,11 +303,11 @@ def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, An
 
 def _extra_hosts(hosts: tuple[str, ...]) -> list[str] | None:
     """Convert a service's ``address name …`` to a container's ``name:address``."""
-    found = []
+    entries = []
     for line in hosts:
         address, *names = line.split()
-        found += [f"{name}:{address}" for name in names]
-    return found or None
+        entries += [f"{name}:{address}" for name in names]
+    return entries or None
 
 
 def _mount_point(mount: Mount, volumes: Paths) -> dict[str, Any]:

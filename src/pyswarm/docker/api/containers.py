@@ -75,12 +75,12 @@ HEALTHS = ("starting", "healthy", "unhealthy", "none")
 
 def find_container(reference: str) -> Generator[Any, Any, Container]:
     """Find a container by id, name or id prefix, or by the id of its task."""
-    found: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield LocalOperation("containers")
     name = reference.removeprefix("/")
-    for container in found.all:
+    for container in local_state.all:
         if reference in (container.id, container.task.id) or name == container.task.name:
             return container
-    begun = [one for one in found.all if one.id.startswith(reference)]
+    begun = [one for one in local_state.all if one.id.startswith(reference)]
     if len(begun) > 1:
         raise Refused(400, f"multiple IDs found with provided prefix: {reference}")
     if not begun:
@@ -104,8 +104,8 @@ def _network_names() -> Generator[Any, Any, Names]:
     try:
         names: Names = yield Read(question, stale=True)
     except SwarmError:
-        here: AttachedNetworks = yield LocalOperation("networks")
-        return {network.id: network.spec.name for network in here.networks}
+        local_state: AttachedNetworks = yield LocalOperation("networks")
+        return {network.id: network.spec.name for network in local_state.networks}
     return names
 
 
@@ -116,20 +116,22 @@ def list_containers(request: HttpRequest) -> Conversation:
     """List the running containers, or with ``all`` also those that have ended."""
     filters = filters_of(request, FILTERS)
     _check_filters(request, filters)
-    found: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield LocalOperation("containers")
     networks = yield from _network_names()
-    asked = {"status", "exited", "before", "since"}.intersection(filters)
-    everything = is_true(request.param("all")) or bool(asked)
+    used_filters = {"status", "exited", "before", "since"}.intersection(filters)
+    everything = is_true(request.param("all")) or bool(used_filters)
     chosen = [
         container
-        for container in _filter_by_position(found.all, filters)
+        for container in _filter_by_position(local_state.all, filters)
         if (everything or state_of(container) == "running")
         and _matches_filters(container, filters, networks)
     ]
     limit = request.param("limit")
     if limit.isascii() and limit.isdigit() and int(limit[:9]):
         chosen = chosen[: int(limit[:9])]
-    return json_response([container_row(container, networks, found.now) for container in chosen])
+    return json_response(
+        [container_row(container, networks, local_state.now) for container in chosen]
+    )
 
 
 def _check_filters(request: HttpRequest, filters: Filters) -> None:
@@ -147,8 +149,8 @@ def _check_filters(request: HttpRequest, filters: Filters) -> None:
             raise Refused(400, f"{invalid} filter 'is-task=[{word}]'")
     for word in (*filters.get("exited", ()), request.param("limit") or "0"):
         if not _INTEGER.fullmatch(word):
-            why = f'strconv.Atoi: parsing "{word}": invalid syntax'
-            raise Refused(500 if is_legacy else 400, why)
+            reason = f'strconv.Atoi: parsing "{word}": invalid syntax'
+            raise Refused(500 if is_legacy else 400, reason)
     for name in ("publish", "expose"):
         for word in filters.get(name, ()):
             if not _PORTS.fullmatch(word):
@@ -163,10 +165,10 @@ _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/([a-z]+))?")
 
 def _has_port(ports: Iterable[tuple[int, Protocol]], wanted: str) -> bool:
     """Whether one of the ports is in ``first[-last][/protocol]``."""
-    found = _PORTS.fullmatch(wanted)
-    assert found is not None  # the filter was validated before
-    first, last = int(found[1]), int(found[2] or found[1])
-    protocol = found[3] or str(Protocol.TCP)
+    match = _PORTS.fullmatch(wanted)
+    assert match is not None  # the filter was validated before
+    first, last = int(match[1]), int(match[2] or match[1])
+    protocol = match[3] or str(Protocol.TCP)
     return any(first <= number <= last and str(kind) == protocol for number, kind in ports)
 
 
@@ -180,9 +182,9 @@ def _filter_by_position(containers: Sequence[Container], filters: Filters) -> Se
 
 
 def _index_of(containers: Sequence[Container], reference: str) -> int:
-    for place, container in enumerate(containers):
+    for position, container in enumerate(containers):
         if container.task.name == reference or container.id.startswith(reference):
-            return place
+            return position
     raise Refused(404, f"No such container: {reference}")
 
 
@@ -284,11 +286,11 @@ def top(request: HttpRequest, reference: str) -> Conversation:
     container = yield from find_container(reference)
     check_running(container, request)
     arguments = request.param("ps_args") or "-ef"
-    if own := PID_TITLE_PATTERN.search(arguments):
-        raise Refused(500, f'specifying "{own[0]}" is not allowed')
-    found: ProcessListing = yield LocalOperation("processes", (container.task.id, arguments))
+    if pid_title := PID_TITLE_PATTERN.search(arguments):
+        raise Refused(500, f'specifying "{pid_title[0]}" is not allowed')
+    listing: ProcessListing = yield LocalOperation("processes", (container.task.id, arguments))
     return json_response(
-        {"Processes": [list(row) for row in found.rows], "Titles": list(found.titles)}
+        {"Processes": [list(row) for row in listing.rows], "Titles": list(listing.titles)}
     )
 
 
@@ -377,8 +379,8 @@ def wait_for_exit(request: HttpRequest, reference: str) -> Conversation:
 def refuse_operation(request: HttpRequest, reference: str) -> Conversation:
     """Refuse an operation that tasks do not support, unless the container does not exist."""
     yield from find_container(reference)
-    why = HOST_FILES if request.path.endswith("/archive") else TASKS_ONLY
-    raise Refused(501, f"{request.method} {request.path}: {why}")
+    hint = HOST_FILES if request.path.endswith("/archive") else TASKS_ONLY
+    raise Refused(501, f"{request.method} {request.path}: {hint}")
 
 
 HOST_FILES = (

@@ -43,10 +43,10 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
 
 
 def _reference_error(name: str) -> str:
-    why = "invalid reference format"
+    reason = "invalid reference format"
     if name != name.lower() and " " not in name.lower().strip():
-        return f"{why}: repository name must be lowercase"
-    return f"{why}: repository name must be lowercase" if name != name.lower() else why
+        return f"{reason}: repository name must be lowercase"
+    return f"{reason}: repository name must be lowercase" if name != name.lower() else reason
 
 
 # -- logging in
@@ -94,13 +94,13 @@ def _server(address: str) -> str:
     url = address if SCHEME.match(address) else f"https://{address}"
     host = SCHEME.sub("", url).partition("/")[0].partition("?")[0]
     wrong = INVALID_HOST_CHARACTER.search(host)
-    why = f"invalid character {json.dumps(wrong[0])} in host name" if wrong else ""
+    reason = f"invalid character {json.dumps(wrong[0])} in host name" if wrong else ""
     try:
         urlsplit(f"//{host}").port  # noqa: B018 - raises ValueError for an invalid port
     except ValueError:
-        why = why or "invalid host or port"
-    if why:
-        raise Refused(400, f'unable to parse server address: parse "{url}": {why}')
+        reason = reason or "invalid host or port"
+    if reason:
+        raise Refused(400, f'unable to parse server address: parse "{url}": {reason}')
     return host
 
 

@@ -54,8 +54,8 @@ def _time_of(request: HttpRequest, name: str) -> float | None:
     text = request.param(name)
     if not text:
         return None
-    found = _TIME.fullmatch(text)
-    if found is None:
+    match = _TIME.fullmatch(text)
+    if match is None:
         status = 500 if is_legacy_version(request.version) else 400
         raise Refused(status, f'strconv.ParseInt: parsing "{text}": invalid syntax')
     return float(text)
@@ -63,14 +63,14 @@ def _time_of(request: HttpRequest, name: str) -> float | None:
 
 def encode(wanted: Filters, commit: Commit) -> bytes:
     """Encode the events of one commit that match the filters, one in each line."""
-    found = (event_of(commit, change) for change in commit.changes)
-    return b"".join(document(event) for event in found if matches(event, wanted))
+    all_events = (event_of(commit, change) for change in commit.changes)
+    return b"".join(document(event) for event in all_events if matches(event, wanted))
 
 
 def event_of(commit: Commit, change: Change) -> dict[str, Any]:
     action = "create" if change.old is None else "remove" if change.new is None else "update"
-    shown = change.old if change.new is None else change.new
-    attributes = {"name": _name(shown)}
+    obj = change.old if change.new is None else change.new
+    attributes = {"name": _name(obj)}
     if action == "update" and (differ := _DIFF_FUNCTIONS.get(change.kind)) is not None:
         for name, old, new in differ(change.old, change.new):
             if old:
@@ -87,10 +87,10 @@ def event_of(commit: Commit, change: Change) -> dict[str, Any]:
     }
 
 
-def _name(thing: Any) -> str:
-    if isinstance(thing, Node):
-        return thing.spec.name or (thing.description.hostname if thing.description else "")
-    return str(thing.spec.name)
+def _name(obj: Any) -> str:
+    if isinstance(obj, Node):
+        return obj.spec.name or (obj.description.hostname if obj.description else "")
+    return str(obj.spec.name)
 
 
 def _service_changes(old: Service, new: Service) -> AttributeChange:

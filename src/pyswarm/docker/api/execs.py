@@ -137,9 +137,9 @@ def _find(id: str) -> Generator[Any, Any, Exec]:
 def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
     known = yield from _find(id)
-    here: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield LocalOperation("containers")
     container = next(
-        (container for container in here.all if container.task.id == known.task_id), None
+        (container for container in local_state.all if container.task.id == known.task_id), None
     )
     if container is None:
         raise Refused(404, f"No such container: {id}")

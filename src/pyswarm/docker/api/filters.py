@@ -33,15 +33,15 @@ def filters_of(
         return {}
     is_legacy = is_legacy_version(request.version)
     try:
-        found = _parse_filters(gojson.parse_whole(text.encode("utf-8", "replace")))
+        parsed = _parse_filters(gojson.parse_whole(text.encode("utf-8", "replace")))
     except gojson.BadJson as problem:
         raise (
             Refused(malformed, str(problem)) if is_legacy else Refused(400, "invalid filter")
         ) from None
-    for name in found:
+    for name in parsed:
         if accepted is not None and name not in accepted:
             raise Refused(400, f"{'Invalid' if is_legacy else 'invalid'} filter '{name}'")
-    return found
+    return parsed
 
 
 def _parse_filters(value: Any) -> dict[str, tuple[str, ...]]:
@@ -107,8 +107,8 @@ def matches_pattern(pattern: str, text: str) -> bool:
     is malformed or too complex."""
     if pattern in text:
         return True
-    found = _compile_pattern(pattern).search(text)
-    return found is not None
+    match = _compile_pattern(pattern).search(text)
+    return match is not None
 
 
 def _compile_pattern(pattern: str) -> re.Pattern[str]:
@@ -160,5 +160,5 @@ def version_of(request: HttpRequest, kind: str) -> int:
         return int(text)
     if kind in ("secret", "config"):
         raise Refused(400, f"invalid {kind} version")
-    why = f'strconv.ParseUint: parsing "{text}": {problem}'
-    raise Refused(400, f"invalid {kind} version '{text}': {why}")
+    reason = f'strconv.ParseUint: parsing "{text}": {problem}'
+    raise Refused(400, f"invalid {kind} version '{text}': {reason}")

@@ -41,8 +41,8 @@ def kind_of(value: Any) -> str:
 
 def base64_error_position(text: str) -> int:
     """Return the position at which Go's decoder fails in malformed base64, without line ends."""
-    found = re.match(r"[A-Za-z0-9+/]*", text)
-    good = found.end() if found is not None else 0
+    match = re.match(r"[A-Za-z0-9+/]*", text)
+    good = match.end() if match is not None else 0
     begun = good % 4
     if good == len(text):
         return good - begun
@@ -140,12 +140,12 @@ class _GoError(Exception):
 
 
 def _invalid_character(char: str, where: str) -> str:
-    shown = {"'": "\\'", '"': '"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}.get(char)
-    if shown is None and char > "\x7f":  # Go looks at bytes, and shows each as a character
+    quoted = {"'": "\\'", '"': '"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}.get(char)
+    if quoted is None and char > "\x7f":  # Go looks at bytes, and shows each as a character
         char = chr(char.encode()[0])
-    if shown is None:
-        shown = char if char.isprintable() else f"\\x{ord(char):02x}"
-    return f"invalid character '{shown}' {where}"
+    if quoted is None:
+        quoted = char if char.isprintable() else f"\\x{ord(char):02x}"
+    return f"invalid character '{quoted}' {where}"
 
 
 def _error_message(text: str) -> str:
@@ -170,8 +170,8 @@ class _Reader:
         raise _GoError(_invalid_character(self._text[self._position], where))
 
     def _peek(self) -> str:
-        found = _BLANK.match(self._text, self._position)
-        self._position = found.end() if found is not None else self._position
+        match = _BLANK.match(self._text, self._position)
+        self._position = match.end() if match is not None else self._position
         return self._text[self._position : self._position + 1]
 
     def value(self) -> None:
@@ -228,9 +228,9 @@ class _Reader:
         return char == ","
 
     def _string(self) -> None:
-        found = _STRING.match(self._text, self._position)
-        assert found is not None
-        self._position = found.end()
+        match = _STRING.match(self._text, self._position)
+        assert match is not None
+        self._position = match.end()
         if self._text[self._position : self._position + 1] == '"':
             self._position += 1
             return
@@ -245,25 +245,25 @@ class _Reader:
         self._fail("in \\u hexadecimal character escape")
 
     def _literal(self, word: str) -> None:
-        for place, char in enumerate(word):
+        for position, char in enumerate(word):
             if self._text[self._position : self._position + 1] != char:
-                expected = f" (expecting '{char}')" if place else ""
+                expected = f" (expecting '{char}')" if position else ""
                 self._fail(f"in literal {word}{expected}")
             self._position += 1
 
     def _number(self) -> None:
-        found = _NUMBER.match(self._text, self._position)
-        if found is None:
+        match = _NUMBER.match(self._text, self._position)
+        if match is None:
             self._position += 1
             self._fail("in numeric literal")
-        self._position = found.end()
-        if len(found[0]) > DIGITS_MAX:
+        self._position = match.end()
+        if len(match[0]) > DIGITS_MAX:
             raise _GoError("number literal too long")
         char = self._text[self._position : self._position + 1]
-        if char == "." and "." not in found[0] and not found[0].lower().count("e"):
+        if char == "." and "." not in match[0] and not match[0].lower().count("e"):
             self._position += 1
             self._fail("after decimal point in numeric literal")
-        if char in ("e", "E") and not found[0].lower().count("e"):
+        if char in ("e", "E") and not match[0].lower().count("e"):
             self._position += 1
             if self._text[self._position : self._position + 1] in ("+", "-"):
                 self._position += 1

@@ -27,8 +27,8 @@ ID = "sha256:"
 
 def images() -> Generator[Any, Any, Mapping[str, Image]]:
     """Return the executor's images by full name: ``busybox:latest``."""
-    found: Mapping[str, Image] = yield LocalOperation("images")
-    return {with_tag(name): image for name, image in found.items()}
+    known_images: Mapping[str, Image] = yield LocalOperation("images")
+    return {with_tag(name): image for name, image in known_images.items()}
 
 
 def with_tag(name: str) -> str:
@@ -39,8 +39,8 @@ def with_tag(name: str) -> str:
 def _find(reference: str, problem: str = "") -> Generator[Any, Any, tuple[str, Image]]:
     """Find an image by id or name. The tag and digest of a known name are ignored. ``problem`` is
     the prefix of the error message."""
-    found = yield from images()
-    for name, image in found.items():
+    known_images = yield from images()
+    for name, image in known_images.items():
         id = image_id(name)
         if id == reference or (len(reference) >= 12 and id.removeprefix(ID).startswith(reference)):
             return name, image
@@ -48,20 +48,20 @@ def _find(reference: str, problem: str = "") -> Generator[Any, Any, tuple[str, I
         wanted = ImageReference.parse(reference)
     except InvalidArgument as error:
         raise Refused(400, f"{problem}{error.message}") from None
-    shown = str(wanted.tagged)
-    for name in (shown, with_tag(wanted.familiar_name)):
-        if name in found:
-            return shown, found[name]
-    raise Refused(404, f"{problem}No such image: {shown}")
+    tagged = str(wanted.tagged)
+    for name in (tagged, with_tag(wanted.familiar_name)):
+        if name in known_images:
+            return tagged, known_images[name]
+    raise Refused(404, f"{problem}No such image: {tagged}")
 
 
 def list_images(request: HttpRequest) -> Conversation:
     """List the images, or those that match the filter ``reference``."""
     wanted = filters_of(request, FILTERS).get("reference", ())
-    found = yield from images()
+    known_images = yield from images()
     chosen = [
         name
-        for name in sorted(found)
+        for name in sorted(known_images)
         if not wanted or any(_matches_pattern(name, pattern) for pattern in wanted)
     ]
     return json_response([image_row(name) for name in chosen])
@@ -135,17 +135,17 @@ def pull(request: HttpRequest) -> Conversation:
         raise Refused(501, "images cannot be imported here: this node runs programs of its host")
     reference = f"{name}{'@' if tag.startswith(ID) else ':'}{tag}" if tag else name
     try:
-        shown, _ = yield from _find(reference)
+        image_name, _ = yield from _find(reference)
     except Refused as refused:
         if refused.status != 404:
             raise
         wanted = ImageReference.parse(reference)
         raise Refused(404, _pull_denied_message(wanted.familiar_name)) from None
-    wanted = ImageReference.parse(shown)
+    wanted = ImageReference.parse(image_name)
     steps = [
         {"status": f"Pulling from {wanted.path}", "id": wanted.tag or wanted.digest},
-        {"status": f"Digest: {wanted.digest or image_id(shown)}"},
-        {"status": f"Status: Image is up to date for {shown}"},
+        {"status": f"Digest: {wanted.digest or image_id(image_name)}"},
+        {"status": f"Status: Image is up to date for {image_name}"},
     ]
     return Response(200, b"".join(document(step) for step in steps))
 

@@ -84,10 +84,10 @@ def _parse_time(request: HttpRequest, name: str) -> float:
             return float(value)
     except InvalidOperation:
         pass
-    why = f'strconv.ParseInt: parsing "{text}": invalid syntax'
+    reason = f'strconv.ParseInt: parsing "{text}": invalid syntax'
     if is_legacy_version(request.version):
-        raise Refused(500, f"could not parse {name} timestamp: {why}")
-    raise Refused(400, f'invalid value for "{name}": {why}')
+        raise Refused(500, f"could not parse {name} timestamp: {reason}")
+    raise Refused(400, f'invalid value for "{name}": {reason}')
 
 
 # -- encoding

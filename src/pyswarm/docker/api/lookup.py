@@ -21,8 +21,8 @@ CASE_INSENSITIVE_KINDS = ("secret", "config")
 
 def find(reader: Reader, live: LiveState, kind: str, reference: str) -> Any:
     """Find the object. Raises ``Refused``: 404 if there is none, 400 if the prefix is ambiguous."""
-    found = reader.get(kind, reference)
-    matches = [found] if found is not None else _by_name(reader, kind, reference)
+    obj = reader.get(kind, reference)
+    matches = [obj] if obj is not None else _by_name(reader, kind, reference)
     if not matches:
         ids = reader.ids_with_prefix(kind, reference)
         matches = [reader.get(kind, id) for id in ids]
@@ -40,10 +40,10 @@ def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     if kind == "task":
         task = reader.task(name.rpartition(".")[2])
         return [task] if task is not None and task.name == name else []
-    found = reader.by_name(kind, name)
-    if found is None or (found.spec.name != name and kind not in CASE_INSENSITIVE_KINDS):
+    obj = reader.by_name(kind, name)
+    if obj is None or (obj.spec.name != name and kind not in CASE_INSENSITIVE_KINDS):
         return []
-    return [found]
+    return [obj]
 
 
 def lookup_query(kind: str, reference: str) -> Callable[[Reader, LiveState], Any]:
@@ -86,6 +86,6 @@ def parse_flag(request: HttpRequest, name: str) -> bool:
         return False
     value = strict_bool(text)
     if value is None:
-        why = f'strconv.ParseBool: parsing "{text}": invalid syntax'
-        raise Refused(400, f"invalid value for {name}: {text}: {why}")
+        reason = f'strconv.ParseBool: parsing "{text}": invalid syntax'
+        raise Refused(400, f"invalid value for {name}: {text}: {reason}")
     return value

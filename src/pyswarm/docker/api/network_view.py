@@ -31,25 +31,25 @@ def show_network_on_manager(
     node = reader.node(live.node_id)
     if node is None or not is_attached(network, node):
         return show_network(network, version)
-    shown = show_network_on_worker(network, node, reader.tasks_of_node(node.id), version)
-    shown["Peers"] = [
+    document = show_network_on_worker(network, node, reader.tasks_of_node(node.id), version)
+    document["Peers"] = [
         {"Name": _digest(node.id)[:PEER_DIGITS], "IP": _ip_of(node)}
         for node in reader.nodes()
         if is_attached(network, node)
     ]
     if verbose:
-        shown["Services"] = _services(network, reader)
-    return shown
+        document["Services"] = _services(network, reader)
+    return document
 
 
 def show_network_on_worker(
     network: Network, node: Node, tasks: Iterable[Task], version: ApiVersion
 ) -> dict[str, Any]:
     """Return a network in Engine JSON, with this worker's own ``tasks``."""
-    shown = show_network(network, version)
-    shown["Containers"] = _containers(network, node, tasks)
-    shown["Labels"] = dict(network.spec.labels)
-    return shown
+    document = show_network(network, version)
+    document["Containers"] = _containers(network, node, tasks)
+    document["Labels"] = dict(network.spec.labels)
+    return document
 
 
 def show_attached_network_row(network: Network, version: ApiVersion) -> dict[str, Any]:
@@ -95,17 +95,17 @@ def _endpoint(name: str, owner: str, network_id: str, address: str) -> dict[str,
 
 
 def _running_tasks(network: Network, tasks: Iterable[Task]) -> list[tuple[Task, str]]:
-    found = []
+    running = []
     for task in tasks:
         address = _address(task.networks, network.id)
         if task.state is TaskState.RUNNING and address:
-            found.append((task, address))
-    return found
+            running.append((task, address))
+    return running
 
 
 def _containers(network: Network, node: Node, tasks: Iterable[Task]) -> dict[str, Any]:
     """Return this node's tasks on the network, and its load balancer."""
-    shown = {
+    containers = {
         container_id(task.id, task.container_id): _endpoint(task.name, task.id, network.id, address)
         for task, address in _running_tasks(network, tasks)
     }
@@ -114,19 +114,21 @@ def _containers(network: Network, node: Node, tasks: Iterable[Task]) -> dict[str
     else:
         name, owner = f"{network.spec.name}-endpoint", f"lb-{network.spec.name}"
     address = _address(node.attachments, network.id)
-    shown[owner] = _endpoint(name, node.id, network.id, address)
-    return dict(sorted(shown.items()))
+    containers[owner] = _endpoint(name, node.id, network.id, address)
+    return dict(sorted(containers.items()))
 
 
 def _services(network: Network, reader: Reader) -> dict[str, Any]:
     """Return the services with tasks on the network, by name."""
-    shown: dict[str, Any] = {}
+    services: dict[str, Any] = {}
     tasks = _running_tasks(network, reader.tasks_using_network(network.id))
     for service in reader.services():
-        own = [(task, address) for task, address in tasks if task.service_id == service.id]
-        if own:
-            shown[service.spec.name] = _service(service, own, network, reader, len(shown))
-    return dict(sorted(shown.items()))
+        local_tasks = [(task, address) for task, address in tasks if task.service_id == service.id]
+        if local_tasks:
+            services[service.spec.name] = _service(
+                service, local_tasks, network, reader, len(services)
+            )
+    return dict(sorted(services.items()))
 
 
 def _service(

@@ -98,8 +98,10 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one network; with ``verbose`` also its services. ``scope`` resolves ambiguities."""
     verbose = parse_flag(request, "verbose")
     scope = request.param("scope")
-    found = yield from _all_networks(request.version, predefined=scope == SCOPE)
-    chosen = _find_unique([network for network in found if scope in ("", network.scope)], reference)
+    networks = yield from _all_networks(request.version, predefined=scope == SCOPE)
+    chosen = _find_unique(
+        [network for network in networks if scope in ("", network.scope)], reference
+    )
     if chosen.scope != SCOPE:
         return Response(200, chosen.json + b"\n")
 
@@ -110,12 +112,12 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
         return fragment(show_network_on_manager(network, reader, live, request.version, verbose))
 
     try:
-        shown: bytes = yield Read(question)
+        document: bytes = yield Read(question)
     except Unavailable:
-        shown = yield Read(question, stale=True)
+        document = yield Read(question, stale=True)
     except HostRefusal:
-        shown = yield from _inspect_on_worker(chosen.id, request.version)
-    return Response(200, shown + b"\n")
+        document = yield from _inspect_on_worker(chosen.id, request.version)
+    return Response(200, document + b"\n")
 
 
 def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
@@ -188,7 +190,7 @@ def _listed_local_network(
     name: str, driver: str, node_id: str, version: ApiVersion
 ) -> ListedNetwork:
     id = hashlib.sha256(f"{node_id} {name}".encode()).hexdigest()
-    shown = network_resource(
+    document = network_resource(
         version,
         Name=name,
         Id=id,
@@ -200,7 +202,7 @@ def _listed_local_network(
         Options={},
         Labels={},
     )
-    return ListedNetwork(id, name, driver, "local", (), True, fragment(shown))
+    return ListedNetwork(id, name, driver, "local", (), True, fragment(document))
 
 
 def _check_filters(filters: Filters, is_legacy: bool) -> None:
@@ -263,8 +265,8 @@ def _find_unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork
     if not matches:
         raise Refused(404, f"network {reference} not found")
     if len(matches) > 1:
-        how = "name" if by_name else "ID prefix"
-        where = f"({len(matches)} matches found based on {how})"
+        matched_by = "name" if by_name else "ID prefix"
+        where = f"({len(matches)} matches found based on {matched_by})"
         raise Refused(400, f"network {reference} is ambiguous {where}")
     return matches[0]
 
@@ -348,8 +350,8 @@ def _is_cidr(text: str) -> bool:
 
 
 def _check_name_unused(reader: Reader, name: str) -> None:
-    found = reader.by_name("network", name)
-    if found is not None:
+    existing = reader.by_name("network", name)
+    if existing is not None:
         raise Refused(409, f"network with name {name} already exists")
 
 

@@ -51,7 +51,7 @@ Query: TypeAlias = Callable[[Reader, LiveState], Any]
 
 @frozen
 class Read:
-    """Query the committed store: returns ``question(store, live)``.
+    """Query the committed store: returns ``query(store, live)``.
 
     The read is linearizable, unless ``stale`` allows this manager's own state.
     """

@@ -183,10 +183,10 @@ def _find_version(
             and attrs.evolve(obj.spec, name=spec.name, labels=spec.labels) == spec
         )
 
-    found: Secret | Config | None = yield Read(
+    version: Secret | Config | None = yield Read(
         lambda reader, _: next(filter(has_same_spec, reader.all(kind)), None), stale=True
     )
-    return found
+    return version
 
 
 def create(kind: Kind, request: HttpRequest) -> Conversation:
@@ -201,8 +201,8 @@ def create(kind: Kind, request: HttpRequest) -> Conversation:
     if known is not None:
         yield Submit(form.update(known.id, known.version, spec.labels, spec.name))
         return created_response(known.id)
-    made = yield Submit(form.create(spec, payload))
-    return created_response(made.id)
+    created = yield Submit(form.create(spec, payload))
+    return created_response(created.id)
 
 
 def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:

@@ -83,17 +83,17 @@ class RenderCache:
         self._max = kept_max
         self._bytes = 0
 
-    def of(self, thing: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
+    def of(self, obj: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
         """Return the cached ``fragment(render(thing, *arguments))``; arguments are hashable."""
-        key = (id(thing), render, *arguments)
-        found = self._entries.get(key)
-        if found is not None and found[0] is thing:
-            return found[1]
-        data = fragment(render(thing, *arguments))
-        self._bytes += _size(thing, data)
+        key = (id(obj), render, *arguments)
+        entry = self._entries.get(key)
+        if entry is not None and entry[0] is obj:
+            return entry[1]
+        data = fragment(render(obj, *arguments))
+        self._bytes += _size(obj, data)
         while self._entries and (len(self._entries) >= self._max or self._bytes > CACHED_BYTES_MAX):
             self._evict()
-        self._entries[key] = (thing, data)
+        self._entries[key] = (obj, data)
         return data
 
     def _evict(self) -> None:
@@ -102,6 +102,6 @@ class RenderCache:
             self._bytes -= _size(*self._entries.pop(key))
 
 
-def _size(thing: Any, data: bytes) -> int:
-    payload = getattr(thing, "payload", None)
+def _size(obj: Any, data: bytes) -> int:
+    payload = getattr(obj, "payload", None)
     return len(data) + (0 if payload is None else len(payload.ciphertext))

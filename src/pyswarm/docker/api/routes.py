@@ -124,9 +124,9 @@ class Router:
         if exact is not None and exact.since <= version:
             return Match(exact.handler, ())
         for pattern, route in self._patterns.get((method, _first_segment(path)), ()):
-            found = pattern.fullmatch(path)
-            if found is not None and route.since <= version:
-                return Match(route.handler, found.groups())
+            match = pattern.fullmatch(path)
+            if match is not None and route.since <= version:
+                return Match(route.handler, match.groups())
         if _first_segment(path) in UNSUPPORTED_RESOURCES:
             raise Refused(501, f"{method} {path}: {TASKS_ONLY}")
         raise Refused(404, PAGE_NOT_FOUND)
@@ -160,10 +160,10 @@ def _parse_target(target: str) -> tuple[str, ApiVersion, Mapping[str, tuple[str,
     path, _, text = target.partition("?")
     if not path.startswith("/") and "://" in path:  # the absolute form, for proxies
         path = "/" + path.partition("://")[2].partition("/")[2]
-    found = _VERSIONED.fullmatch(path)
+    match = _VERSIONED.fullmatch(path)
     version = MAX_VERSION
-    if found is not None:
-        version, path = parse_supported_version(found[1], found[2]), found[3] or "/"
+    if match is not None:
+        version, path = parse_supported_version(match[1], match[2]), match[3] or "/"
     if "%" in path:
         path = unquote(path)
     return path, version, MappingProxyType(_query(text))
@@ -176,10 +176,10 @@ def _query(text: str) -> dict[str, tuple[str, ...]]:
     if not text:
         return {}
     try:
-        found = parse_qs(text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX)
+        parsed = parse_qs(text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX)
     except ValueError:
         raise Refused(400, f"more than {QUERY_FIELDS_MAX} query parameters") from None
-    return {name: tuple(values) for name, values in found.items()}
+    return {name: tuple(values) for name, values in parsed.items()}
 
 
 ROUTER = Router(TABLES)

@@ -207,8 +207,8 @@ def _with_status(service: Service, reader: Reader, live: LiveState) -> bytes:
     nodes = (reader.node(task.node_id) for task in tasks)
     down = {node.id for node in nodes if node is not None and node.state is NodeState.DOWN}
     status = show_service_status(service, tasks, down=down)
-    shown = live.rendered.of(service, show_service)
-    return shown[:-1] + b',"ServiceStatus":' + fragment(status) + b"}"
+    document = live.rendered.of(service, show_service)
+    return document[:-1] + b',"ServiceStatus":' + fragment(status) + b"}"
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:

@@ -117,17 +117,17 @@ def _check_not_in_swarm() -> Any:
 
 def _listen_addr(body: dict[str, Any]) -> str:
     """Parse the address to listen at; ``:2377`` means all addresses."""
-    given: str = body.get("ListenAddr", "")
-    if not given:
+    text: str = body.get("ListenAddr", "")
+    if not text:
         raise Refused(400, 'invalid ListenAddr "": invalid empty address')
-    return f"{ALL_INTERFACES}{given}" if given.startswith(":") else given
+    return f"{ALL_INTERFACES}{text}" if text.startswith(":") else text
 
 
 def _availability(body: dict[str, Any]) -> str:
-    given: str = body.get("Availability", "")
-    if given not in AVAILABILITIES:
-        raise Refused(500, f'invalid Availability: "{given}"')
-    return given or "active"
+    text: str = body.get("Availability", "")
+    if text not in AVAILABILITIES:
+        raise Refused(500, f'invalid Availability: "{text}"')
+    return text or "active"
 
 
 def join(request: HttpRequest) -> Conversation:
@@ -232,10 +232,10 @@ def update(request: HttpRequest) -> Conversation:
 
 def _rotation(request: HttpRequest, name: str) -> bool:
     text = request.param(name)
-    found = strict_bool(text) if text else False
-    if found is None:
+    value = strict_bool(text) if text else False
+    if value is None:
         raise Refused(400, f"invalid value for {name}: {text}")
-    return found
+    return value
 
 
 def unlock_key(request: HttpRequest) -> Conversation:

@@ -152,9 +152,9 @@ def spec_json(spec: SwarmSpec) -> dict[str, Any]:
 
 
 def _ca_json(ca: CAConfig) -> dict[str, Any]:
-    shown: dict[str, Any] = {"NodeCertExpiry": nanoseconds(ca.node_cert_expiry)}
+    document: dict[str, Any] = {"NodeCertExpiry": nanoseconds(ca.node_cert_expiry)}
     if ca.external_cas:
-        shown["ExternalCAs"] = [
+        document["ExternalCAs"] = [
             {
                 "Protocol": external.protocol,
                 "URL": external.url,
@@ -164,8 +164,8 @@ def _ca_json(ca: CAConfig) -> dict[str, Any]:
             for external in ca.external_cas
         ]
     if ca.force_rotate:
-        shown["ForceRotate"] = ca.force_rotate
-    return shown
+        document["ForceRotate"] = ca.force_rotate
+    return document
 
 
 def _defaults_json(driver: LogDriver | None) -> dict[str, Any]:

@@ -211,10 +211,10 @@ _FIELDS_AFTER_SWARM: dict[str, object] = {
 }
 
 
-def generic_resources(found: tuple[GenericResource, ...]) -> list[dict[str, Any]] | None:
+def generic_resources(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]] | None:
     """Convert generic resources to Docker's two forms: one entry for each name, or a count."""
     entries: list[dict[str, Any]] = []
-    for resource in found:
+    for resource in resources:
         for name in resource.names:
             entries.append({"NamedResourceSpec": {"Kind": resource.kind, "Value": name}})
         if not resource.names:

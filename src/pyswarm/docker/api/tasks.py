@@ -29,10 +29,10 @@ def render_task(task: Task, reader: Reader, live: LiveState) -> bytes:
     for attachment in task.networks:
         network = reader.network(attachment.network_id)
         if network is not None:
-            shown = live.rendered.of(network, show_attached_network)
+            document = live.rendered.of(network, show_attached_network)
             addresses = fragment(attachment.addresses)
             tail = b',"Addresses":' + addresses if attachment.addresses else b""
-            attachments.append(b'{"Network":' + shown + tail + b"}")
+            attachments.append(b'{"Network":' + document + tail + b"}")
     parts = [start[1:-1]]
     if attachments:
         parts.append(b'"NetworksAttachments":[' + b",".join(attachments) + b"]")

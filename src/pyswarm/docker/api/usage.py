@@ -23,7 +23,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
     """List images, containers and volumes."""
     names = yield from images()
     containers: Containers = yield LocalOperation("containers")
-    kept = yield from volumes()
+    all_volumes = yield from volumes()
     used = Counter(
         container.task.spec.container.image
         for container in containers.all
@@ -40,7 +40,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
         ],
         "Volumes": [
             {**show_volume(volume), "UsageData": {"RefCount": int(volume.in_use), "Size": UNKNOWN}}
-            for volume in kept
+            for volume in all_volumes
         ],
         "BuildCache": [],
         "BuilderSize": 0,

@@ -47,8 +47,8 @@ def show_volume(volume: Volume) -> dict[str, Any]:
 
 
 def volumes() -> Generator[Any, Any, tuple[Volume, ...]]:
-    found: tuple[Volume, ...] = yield LocalOperation("volumes")
-    return found
+    all_volumes: tuple[Volume, ...] = yield LocalOperation("volumes")
+    return all_volumes
 
 
 def list_volumes(request: HttpRequest) -> Conversation:
@@ -57,8 +57,8 @@ def list_volumes(request: HttpRequest) -> Conversation:
         if strict_bool(word) is None:
             invalid = "Invalid" if is_legacy_version(request.version) else "invalid"
             raise Refused(400, f"{invalid} filter 'dangling=[{word}]'")
-    found = yield from volumes()
-    chosen = [show_volume(volume) for volume in found if _matches_filters(volume, filters)]
+    all_volumes = yield from volumes()
+    chosen = [show_volume(volume) for volume in all_volumes if _matches_filters(volume, filters)]
     return json_response({"Volumes": chosen, "Warnings": None})
 
 
@@ -89,8 +89,8 @@ def create(request: HttpRequest) -> Conversation:
     driver = body.get("Driver") or DRIVER
     name, labels = body.get("Name", ""), dict(body.get("Labels", {}))
     if driver != DRIVER:
-        why = f'error looking up volume plugin {driver}: plugin "{driver}" not found'
-        raise Refused(404, f"create {name}: {why}")
+        reason = f'error looking up volume plugin {driver}: plugin "{driver}" not found'
+        raise Refused(404, f"create {name}: {reason}")
     if not name:
         labels[ANONYMOUS] = ""
     volume: Volume = yield LocalOperation(
@@ -102,8 +102,8 @@ def create(request: HttpRequest) -> Conversation:
 def remove(request: HttpRequest, name: str) -> Conversation:
     """Delete an unused volume; with ``force``, a missing one is no error."""
     if is_true(request.param("force")):
-        found = yield from volumes()
-        if not any(volume.name == name for volume in found):
+        all_volumes = yield from volumes()
+        if not any(volume.name == name for volume in all_volumes):
             return Response(204)
     try:
         yield LocalOperation("remove_volume", (name,))

@@ -135,10 +135,10 @@ class EngineAddress:
         return _TlsStream(stream)
 
     def _tls(self) -> ssl.SSLContext | None:
-        place = self.certificates
-        if place is None:
+        directory = self.certificates
+        if directory is None:
             return ssl.create_default_context() if self._parts().scheme == "https" else None
-        authority = place / "ca.pem"
+        authority = directory / "ca.pem"
         context = ssl.create_default_context(cafile=authority if authority.exists() else None)
         if authority.exists():
             # Python 3.13 requires a key usage in a CA, which Docker's documented recipe omits.
@@ -146,8 +146,8 @@ class EngineAddress:
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        if (place / "cert.pem").exists():
-            context.load_cert_chain(place / "cert.pem", place / "key.pem")
+        if (directory / "cert.pem").exists():
+            context.load_cert_chain(directory / "cert.pem", directory / "key.pem")
         return context
 
 
@@ -188,8 +188,8 @@ def find_engine(
         return _with_tls(env["DOCKER_HOST"], env)
     name = _context_in_use(env) if address in (None, "", DOCKER) else address
     if name and name != DEFAULT_CONTEXT:
-        if (found := _context_engine(name, env)) is not None:
-            return found
+        if (engine := _context_engine(name, env)) is not None:
+            return engine
         raise InvalidArgument(
             f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
@@ -242,10 +242,10 @@ def _context_engine(name: str, env: Mapping[str, str]) -> EngineAddress | None:
 def _read_json(path: Path) -> dict[str, object]:
     """Return a JSON file of the docker CLI; empty if it is missing or unreadable."""
     try:
-        found = json.loads(path.read_bytes())
+        document = json.loads(path.read_bytes())
     except (OSError, ValueError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}
 
 
 def _is_socket(path: Path) -> bool:

@@ -110,18 +110,18 @@ class EngineClient:
             async with self._open("GET", "/_ping", b"", {}) as reply:
                 await reply.read(ANSWER_BYTES_MAX)
                 header = reply.headers.get("api-version", "")
-            theirs = _parse_version(header)
+            engine_version = _parse_version(header)
             if reply.status == 400 and self.address.certificates is None:
                 raise Unavailable(f"the engine at {self.address} requires TLS", hint=TLS_HINT)
-            if reply.status != 200 or theirs < self._oldest:
-                what = f"speaks version {header} of it" if theirs else "does not"
+            if reply.status != 200 or engine_version < self._oldest:
+                problem = f"speaks version {header} of it" if engine_version else "does not"
                 wanted = ".".join(map(str, self._oldest))
                 raise Unavailable(
                     f"what listens at {self.address} should speak the Docker Engine API, "
-                    f"{wanted} or newer, and {what}"
+                    f"{wanted} or newer, and {problem}"
                 )
             self.is_podman = "libpod-api-version" in reply.headers
-            self.api = theirs if self._newest is None else min(theirs, self._newest)
+            self.api = engine_version if self._newest is None else min(engine_version, self._newest)
             self._version = "/v" + ".".join(map(str, self.api))
         return self._version
 
@@ -228,11 +228,11 @@ class EngineClient:
     ) -> tuple[str, bytes | AsyncIterable[bytes], dict[str, str]]:
         """Return the target, the body and the headers."""
         target = await self.version() + path
-        given = {
+        parameters = {
             name: _query_value(value) for name, value in (query or {}).items() if value is not None
         }
-        if given:
-            target += "?" + urlencode(given)
+        if parameters:
+            target += "?" + urlencode(parameters)
         sent = dict(headers or {})
         if isinstance(body, (bytes, AsyncIterable)):
             sent.setdefault("Content-Type", "application/x-tar")
@@ -293,8 +293,8 @@ class EngineClient:
         body: bytes | AsyncIterable[bytes],
         headers: Mapping[str, str],
     ) -> HttpReply:
-        kept = {"Connection": "keep-alive"} if self._reuses_connections else {}
-        sent = {"Host": "docker", **kept, **headers}
+        keep_alive = {"Connection": "keep-alive"} if self._reuses_connections else {}
+        sent = {"Host": "docker", **keep_alive, **headers}
         peer = f"the engine at {self.address}"
         reply = await exchange(stream, method, target, sent, body, peer=peer)
         self._last_response_at = time.monotonic()

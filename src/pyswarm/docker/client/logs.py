@@ -162,10 +162,10 @@ class _LogCursor:
             if len(last) > count or end._bytes_received <= size:
                 break
             frames, size = 4 * frames, end._bytes_received
-        whole = self._new_cursor(self._since, None)
-        last = await whole._read_last(count)
-        last.extend(whole.lines.close() if is_final else ())
-        self.lines, self.tail = whole.lines, None
+        cursor = self._new_cursor(self._since, None)
+        last = await cursor._read_last(count)
+        last.extend(cursor.lines.close() if is_final else ())
+        self.lines, self.tail = cursor.lines, None
         return last
 
     async def _read_last(self, count: int) -> deque[LogLine]:
@@ -195,7 +195,7 @@ async def _cancel_at_end(scope: trio.CancelScope, may_continue: MayContinue) -> 
 async def is_running(client: EngineClient, container_id: str) -> bool:
     """Return whether a container may still write."""
     try:
-        found = await client.ask("GET", f"/containers/{container_id}/json")
+        details = await client.ask("GET", f"/containers/{container_id}/json")
     except NoSuchObject:
         return False
-    return bool(fields(found, "State").get("Running"))
+    return bool(fields(details, "State").get("Running"))

@@ -61,8 +61,8 @@ class LineAssembler:
         """Yield the lines that ``data`` completes."""
         for stream, piece in self._frames.feed(data):
             if self._is_raw:
-                *whole, self._raw = (self._raw + piece).split(b"\n")
-                for line in whole:
+                *complete, self._raw = (self._raw + piece).split(b"\n")
+                for line in complete:
                     yield from self._take("stdout", line + b"\n")
             else:
                 yield from self._take(stream, piece)

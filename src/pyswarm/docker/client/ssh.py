@@ -35,12 +35,17 @@ def ssh_command(parts: SplitResult) -> list[str]:
     # ``hostname`` is in lower case, but the patterns in ssh's configuration are case-sensitive.
     host = parts.netloc.rpartition("@")[2].removeprefix("[")[: len(parts.hostname)]
     socket = unquote(parts.path) if parts.path != "/" else ""
-    there = ["docker", *(("--host", f"unix://{socket}") if socket else ()), "system", "dial-stdio"]
+    remote_command = [
+        "docker",
+        *(("--host", f"unix://{socket}") if socket else ()),
+        "system",
+        "dial-stdio",
+    ]
     return [
         *("ssh", "-o", f"ConnectTimeout={CONNECT_TIMEOUT_S}", "-T"),
         *(("-l", unquote(parts.username)) if parts.username else ()),
         *(("-p", str(parts.port)) if parts.port else ()),
-        *("--", host, shlex.join(there)),
+        *("--", host, shlex.join(remote_command)),
     ]
 
 

@@ -146,10 +146,10 @@ class RegistryClient:
             with _with_url_in_errors("Head", url):
                 return await self._manifest(request, url)
 
-        found = await _over_tls_first(ask, host + path, plain)
-        if isinstance(found, SwarmError):
-            raise found
-        return found
+        result = await _over_tls_first(ask, host + path, plain)
+        if isinstance(result, SwarmError):
+            raise result
+        return result
 
     async def _manifest(self, request: _RegistryRequest, url: str) -> ResolvedImage | SwarmError:
         """Return the image at ``url``. The error for a bad answer is returned and not raised, since
@@ -172,12 +172,12 @@ class RegistryClient:
         if media_type not in MANIFEST_LIST_TYPES:
             with trio.move_on_after(self._timeout_s * PLATFORM_SHARE):
                 platforms = await _platform_in_config(request, url, headers, answer)
-        found = ResolvedImage(reported, platforms, media_type, len(answer.body))
+        resolved = ResolvedImage(reported, platforms, media_type, len(answer.body))
         if DIGEST in answer.headers:
-            self._cache[url] = found
+            self._cache[url] = resolved
             if len(self._cache) > CACHED_IMAGES_MAX:
                 del self._cache[next(iter(self._cache))]
-        return found
+        return resolved
 
     def _is_insecure(self, host: str) -> bool:
         name = urlsplit(f"//{host}").hostname or host
@@ -222,19 +222,19 @@ class RegistryClient:
             answer = await request.ask(url, {})
         if answer.status != 200:
             kind = Unauthenticated if answer.status == 401 else Unavailable
-            what = f"{answer.status} {_reason(answer.status)}".rstrip()
-            raise kind(f"login attempt to {url} failed with status: {what}")
+            status_line = f"{answer.status} {_reason(answer.status)}".rstrip()
+            raise kind(f"login attempt to {url} failed with status: {status_line}")
         return request.identity_token
 
 
-async def _over_tls_first(ask: Callable[[str], Awaitable[T]], place: str, plain: bool) -> T:
+async def _over_tls_first(ask: Callable[[str], Awaitable[T]], location: str, plain: bool) -> T:
     """Call ``ask`` over TLS, then in clear if that is allowed and TLS fails, in dockerd's order."""
     try:
-        return await ask(f"https://{place}")
+        return await ask(f"https://{location}")
     except Unavailable:
         if not plain:
             raise
-        return await ask(f"http://{place}")
+        return await ask(f"http://{location}")
 
 
 @contextmanager
@@ -308,9 +308,9 @@ class _RegistryRequest:
         if answer.status != 200:
             raise _refusal(answer)
         try:
-            found = json.loads(answer.body)
-            token = found.get("token") or found.get("access_token")
-            self.identity_token = str(found.get("refresh_token") or self.identity_token)
+            document = json.loads(answer.body)
+            token = document.get("token") or document.get("access_token")
+            self.identity_token = str(document.get("refresh_token") or self.identity_token)
         except (ValueError, AttributeError):
             token = None
         if not isinstance(token, str) or not token.isascii() or not token.isprintable():
@@ -393,8 +393,10 @@ def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
         return ()
     try:
         entries = [entry.get("platform") or {} for entry in json.loads(answer.body)["manifests"]]
-        found = [Platform(str(e.get("os", "")), str(e.get("architecture", ""))) for e in entries]
+        platforms = [
+            Platform(str(e.get("os", "")), str(e.get("architecture", ""))) for e in entries
+        ]
     except (ValueError, LookupError, TypeError, AttributeError):
         return ()
-    known = [platform for platform in found if platform.os not in ("", "unknown")]
+    known = [platform for platform in platforms if platform.os not in ("", "unknown")]
     return tuple(dict.fromkeys(known))

@@ -39,11 +39,11 @@ async def docker_credentials(
     folder = env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/"), ".docker")
     text = await trio.to_thread.run_sync(_read, Path(folder, "config.json"))
     config = _parse(text, str(Path(folder, "config.json")))
-    given = _parse(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
+    env_config = _parse(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
     found, warnings = {}, []
     for domain in domains:
         key = HUB_KEY if domain == HUB else domain
-        credentials = _entry_in_file(given, key)
+        credentials = _entry_in_file(env_config, key)
         if credentials is None and (helper := _helper(config, key)):
             credentials, warning = await _run_helper(helper, key, env)
             warnings += [warning] if warning else []
@@ -63,19 +63,19 @@ def _read(path: Path) -> str:
         raise InvalidArgument(f"{path} cannot be read: {type(error).__name__}") from None
 
 
-def _parse(text: str, place: str) -> Mapping[str, Any]:
+def _parse(text: str, source: str) -> Mapping[str, Any]:
     try:
-        found = json.loads(text) if text.strip() else {}
+        parsed = json.loads(text) if text.strip() else {}
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
-        raise InvalidArgument(f"{place} is no JSON object") from None  # its text may hold secrets
-    return found
+        parsed = None
+    if not isinstance(parsed, dict):
+        raise InvalidArgument(f"{source} is no JSON object") from None  # its text may hold secrets
+    return parsed
 
 
 def _section(config: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    found = config.get(name)
-    return found if isinstance(found, dict) else {}
+    section = config.get(name)
+    return section if isinstance(section, dict) else {}
 
 
 def _helper(config: Mapping[str, Any], key: str) -> str:
@@ -95,13 +95,13 @@ def _entry_in_file(config: Mapping[str, Any], key: str) -> Credentials | None:
         name, _, password = b64decode(entry.get("auth") or "").decode().partition(":")
     except ValueError:
         raise InvalidArgument(f"the credentials for {key} are malformed") from None
-    found = Credentials(
+    credentials = Credentials(
         name or str(entry.get("username") or ""),
         password.strip("\0") or str(entry.get("password") or ""),
         str(entry.get("identitytoken") or ""),
         str(entry.get("registrytoken") or ""),
     )
-    return None if found == Credentials() else found
+    return None if credentials == Credentials() else credentials
 
 
 def _host(name: str) -> str:

@@ -129,16 +129,18 @@ async def _open_tunnel(stream: trio.abc.Stream, proxy: SplitResult, parts: Split
     """Ask a proxy to connect ``stream`` to the host of ``parts``."""
     from pyswarm.ioutil.httpclient import exchange
 
-    place = parts.netloc if parts.port else f"{parts.netloc}:{port_of(parts)}"
-    headers = {"Host": place, "Connection": "keep-alive", **authorization(proxy)}
-    reply = await exchange(stream, "CONNECT", place, headers, peer=f"the proxy {proxy.hostname}")
+    authority = parts.netloc if parts.port else f"{parts.netloc}:{port_of(parts)}"
+    headers = {"Host": authority, "Connection": "keep-alive", **authorization(proxy)}
+    reply = await exchange(
+        stream, "CONNECT", authority, headers, peer=f"the proxy {proxy.hostname}"
+    )
     if reply.status != 200:
         raise Unavailable(f"the proxy {proxy.hostname} answered with status {reply.status}")
 
 
-def _unavailable(method: str, url: str, why: str) -> Unavailable:
+def _unavailable(method: str, url: str, reason: str) -> Unavailable:
     """Return the error in Go's words, without the query, which may identify the user."""
-    return Unavailable(f'{method.capitalize()} "{url.partition("?")[0]}": {why}')
+    return Unavailable(f'{method.capitalize()} "{url.partition("?")[0]}": {reason}')
 
 
 def _connect_error_message(error: BaseException, parts: SplitResult) -> str:

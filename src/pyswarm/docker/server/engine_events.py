@@ -26,12 +26,12 @@ async def engine_events(
     The stream outlasts a restart of the engine. After a break it asks for the events since the last
     one, and skips those that it has already yielded, recognised by their content.
     """
-    asked, began = dict(query), 0 if "since" in query else time.time_ns()
+    parameters, began = dict(query), 0 if "since" in query else time.time_ns()
     before, last = 0, began
     known: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
     while True:
         try:
-            async with client.open("GET", "/events", asked) as reply:
+            async with client.open("GET", "/events", parameters) as reply:
                 async for event in reply.values():
                     at = int(event.get("timeNano") or 0)
                     if at <= before and (at < began or event in known):
@@ -44,5 +44,5 @@ async def engine_events(
         except Unavailable:
             pass  # it may come back
         if last:
-            before, asked["since"] = last, str(last // 1_000_000_000)
+            before, parameters["since"] = last, str(last // 1_000_000_000)
         await trio.sleep(RETRY_S)

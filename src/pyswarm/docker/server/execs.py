@@ -164,10 +164,10 @@ class ExecStreams:
                 return ExecOutput("stdout", f"{problem.message}\r\n".encode())
             finally:
                 self._launched.set()
-        found = None if self._execution is None else await self._execution.read()
-        if found is None:
+        output = None if self._execution is None else await self._execution.read()
+        if output is None:
             raise StopAsyncIteration
-        return ExecOutput(*found)
+        return ExecOutput(*output)
 
     async def feed(self, data: bytes) -> None:
         """Write input as fast as the command reads it; b"" closes the input."""

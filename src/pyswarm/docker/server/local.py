@@ -119,8 +119,10 @@ class LocalNode:
 
     def with_counts(self, facts: HostInfo) -> HostInfo:
         """Return the facts with the numbers of containers and images, and the executor's mode."""
-        found = self.containers()
-        running = sum(1 for container in found if container.task.state is TaskState.RUNNING)
+        local_containers = self.containers()
+        running = sum(
+            1 for container in local_containers if container.task.state is TaskState.RUNNING
+        )
         try:
             executor = self._executor()
             images = len(images_of(executor))
@@ -128,7 +130,9 @@ class LocalNode:
                 facts = attrs.evolve(facts, live_restore=executor.live_restore)
         except Unavailable:
             images = 0
-        return attrs.evolve(facts, running=running, stopped=len(found) - running, images=images)
+        return attrs.evolve(
+            facts, running=running, stopped=len(local_containers) - running, images=images
+        )
 
     def containers(self) -> tuple[local.Container, ...]:
         """Return this node's prepared tasks, newest first."""
@@ -137,15 +141,15 @@ class LocalNode:
             return ()
         node = member.node
         agent = node.machine.agent
-        found = []
+        local_containers = []
         for task_id, status in agent.tasks():
             task = agent.task(task_id)
             times = node.bridge.task_times.of(task_id)
             if task is None or task.spec.container is None or times.is_removed:
                 continue
             if status.state >= TaskState.READY and status.state not in NEVER_STARTED:
-                found.append(_container(node, _expand_task(node, task, status)))
-        found.sort(
+                local_containers.append(_container(node, _expand_task(node, task, status)))
+        local_containers.sort(
             key=lambda container: (
                 container.created_at,
                 container.task.created_at,
@@ -153,7 +157,7 @@ class LocalNode:
             ),
             reverse=True,
         )
-        return tuple(found)
+        return tuple(local_containers)
 
     async def _signal(self, executor: Executor, task_id: str, name: str) -> None:
         if not name or name.upper().removeprefix("SIG") in ("KILL", "9"):
@@ -354,8 +358,8 @@ def select_rows(table: str, pids: Sequence[int]) -> ProcessListing:
     titles = tuple(head.split())
     if "PID" not in titles:
         raise Refused(500, "Couldn't find PID field in ps output")
-    place, wanted = titles.index("PID"), frozenset(map(str, pids))
+    position, wanted = titles.index("PID"), frozenset(map(str, pids))
     rows = (tuple(line.split(maxsplit=len(titles) - 1)) for line in lines)
     return ProcessListing(
-        titles, tuple(row for row in rows if len(row) > place and row[place] in wanted)
+        titles, tuple(row for row in rows if len(row) > position and row[position] in wanted)
     )

@@ -71,7 +71,7 @@ def read_only(respond: Respond) -> Respond:
         assert isinstance(response, Response)
         if response.status != 200:
             return response
-        redact(shown := json.loads(response.body))
-        return json_response(shown)
+        redact(document := json.loads(response.body))
+        return json_response(document)
 
     return guarded

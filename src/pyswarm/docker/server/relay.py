@@ -143,25 +143,25 @@ class EngineRelay:
                 return await self._combined.respond(exchange)
             if self._is_for_engine(target):
                 return await self._engine_response(method, target, body)
-            own = await self._respond(method, target, headers, body)
-            if isinstance(own, Streaming):
-                return own if parts != ["events"] else self._events(own, target)
-            if (method, parts, own.status) == ("GET", ["info"], 200):
-                return _json(await self._info(json.loads(own.body)))
+            swarm_answer = await self._respond(method, target, headers, body)
+            if isinstance(swarm_answer, Streaming):
+                return swarm_answer if parts != ["events"] else self._events(swarm_answer, target)
+            if (method, parts, swarm_answer.status) == ("GET", ["info"], 200):
+                return _json(await self._info(json.loads(swarm_answer.body)))
             if (method, parts) == ("GET", ["version"]):
                 return _json(_with_own_versions(await self._client.ask("GET", "/version")))
-            return own
+            return swarm_answer
         except SwarmError as error:
             return _error_response(error)
 
-    async def _info(self, own: dict[str, Any]) -> dict[str, Any]:
+    async def _info(self, swarm_answer: dict[str, Any]) -> dict[str, Any]:
         """Return the engine's answer with the swarm's part; without the engine, the node's own
         answer."""
         try:
-            theirs = await self._combined.views.info(await self._client.ask("GET", "/info"))
-            return {**theirs, "Swarm": own["Swarm"]}
+            engine_info = await self._combined.views.info(await self._client.ask("GET", "/info"))
+            return {**engine_info, "Swarm": swarm_answer["Swarm"]}
         except Unavailable as error:
-            return {**own, "Warnings": [f"WARNING: {error.message}"]}
+            return {**swarm_answer, "Warnings": [f"WARNING: {error.message}"]}
 
     async def _engine_response(self, method: str, target: str, body: bytes) -> Response:
         """Return the engine's whole answer to a request. Raises its refusal."""
@@ -175,23 +175,23 @@ class EngineRelay:
             self.translator.forget()
             raise
 
-    def _events(self, own: Streaming, target: str) -> Streaming:
+    def _events(self, swarm_answer: Streaming, target: str) -> Streaming:
         """Merge the events of the swarm and of the engine, each as soon as it is known."""
 
         async def swarm() -> None:
-            async for item in own.items:
-                if data := own.head.encode(item):
+            async for item in swarm_answer.items:
+                if data := swarm_answer.head.encode(item):
                     await merged.put(data)
 
         async def engine() -> None:
             events = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
             async with aclosing(events):
                 async for event in events:
-                    if (shown := await self._combined.views.event(event)) is not None:
-                        await merged.put(json.dumps(shown).encode() + b"\n")
+                    if (rewritten := await self._combined.views.event(event)) is not None:
+                        await merged.put(json.dumps(rewritten).encode() + b"\n")
 
         merged = _MergedStream(swarm, engine)
-        return Streaming(attrs.evolve(own.head, encode=bytes), merged)
+        return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), merged)
 
 
 class _MergedStream:
@@ -250,7 +250,7 @@ async def _forward_request(
 ) -> None:
     """Pass the client's request to the engine as it arrives; cancel ``scope`` when the client has
     gone."""
-    theirs = h11.Connection(h11.CLIENT)
+    engine_http = h11.Connection(h11.CLIENT)
     upgrades = any(name == b"upgrade" for name, _ in request.headers)
     headers = [
         pair for pair in request.headers.raw_items() if upgrades or not _is_hop_by_hop(pair[0])
@@ -259,7 +259,7 @@ async def _forward_request(
         headers.append((b"Connection", b"close"))
     ask = h11.Request(method=request.method, target=request.target, headers=headers)
     try:
-        await engine.send_all(theirs.send(ask) or b"")
+        await engine.send_all(engine_http.send(ask) or b"")
         while True:
             event = client.next_event()
             if event is h11.NEED_DATA:
@@ -267,7 +267,7 @@ async def _forward_request(
                 continue
             if not isinstance(event, (h11.Data, h11.EndOfMessage)):
                 break
-            await engine.send_all(theirs.send(event) or b"")
+            await engine.send_all(engine_http.send(event) or b"")
             if isinstance(event, h11.EndOfMessage):
                 break
         if upgrades and (ahead := client.trailing_data[0]):
@@ -300,8 +300,11 @@ def _json(value: Any) -> Response:
 
 def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:
     """Return the engine's answer to ``/version`` with the API versions that the daemon offers."""
-    own = {"ApiVersion": format_version(MAX_VERSION), "MinAPIVersion": format_version(MIN_VERSION)}
+    versions = {
+        "ApiVersion": format_version(MAX_VERSION),
+        "MinAPIVersion": format_version(MIN_VERSION),
+    }
     for component in items(engine.get("Components")):
         if component.get("Name") == "Engine":  # the docker CLI shows these details
-            component["Details"] = {**fields(component, "Details"), **own}
-    return {**engine, **own}
+            component["Details"] = {**fields(component, "Details"), **versions}
+    return {**engine, **versions}

@@ -271,8 +271,10 @@ class Engine:
             )
         if self.images is None:
             raise Unavailable("this node has no image resolver")
-        found = await self.images.resolve(image, operation.auth)
-        return ImageDescriptor(found.media_type, found.digest, found.size, found.platforms)
+        resolved = await self.images.resolve(image, operation.auth)
+        return ImageDescriptor(
+            resolved.media_type, resolved.digest, resolved.size, resolved.platforms
+        )
 
     async def _log_in(self, operation: operations.LogIn) -> str:
         if not isinstance(self.images, LoginResolver):
@@ -320,10 +322,10 @@ def _is_relayed(operation: Any, error: SwarmError) -> bool:
     refused token."""
     if isinstance(operation, operations.HostOperation):
         return operation.verb == "join" and error.message == TOKEN_ERROR
-    own = isinstance(
+    is_local = isinstance(
         operation, operations.ResolveImage | operations.LogIn | operations.LocalOperation
     ) or isinstance(error, HostRefusal)
-    return not own
+    return not is_local
 
 
 class _Reachability(Mapping[str, str]):

@@ -71,9 +71,9 @@ class VersionTranslator:
         if trio.current_time() < self._expires:
             return
         self._client.forget_version()
-        found = fields(await self._client.ask("GET", "/version"))
-        self._oldest = _parse_version(found.get("MinAPIVersion"), MIN_VERSION)
-        self._newest = _parse_version(found.get("ApiVersion"), MAX_VERSION)
+        answer = fields(await self._client.ask("GET", "/version"))
+        self._oldest = _parse_version(answer.get("MinAPIVersion"), MIN_VERSION)
+        self._newest = _parse_version(answer.get("ApiVersion"), MAX_VERSION)
         self._expires = trio.current_time() + VERSIONS_CACHED_S
 
     def forget(self) -> None:
@@ -130,15 +130,15 @@ class VersionTranslator:
         config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoint}}
         if address := fields(endpoint).get("MacAddress"):
             config["MacAddress"] = address
-        made = await self._client.ask("POST", path, None, config)
+        created = await self._client.ask("POST", path, None, config)
         try:
             for name, endpoint in others.items():
-                connection = {"Container": made["Id"], "EndpointConfig": endpoint}
+                connection = {"Container": created["Id"], "EndpointConfig": endpoint}
                 await self._client.ask("POST", f"/networks/{quote(name)}/connect", None, connection)
         except SwarmError:
-            await self._client.ask("DELETE", f"/containers/{made['Id']}", {"v": True})
+            await self._client.ask("DELETE", f"/containers/{created['Id']}", {"v": True})
             raise
-        return made
+        return created
 
     def _check_parameters(self, request: HttpRequest) -> None:
         parts = request.path.strip("/").split("/")

@@ -35,10 +35,10 @@ async def attach(
     if not state.get("Running"):
         raise TaskFailed("the task does not run")
     streams = Command(argv=(), tty=bool(config.get("Tty")), stdin=bool(config.get("OpenStdin")))
-    made = ContainerAttachment(client, f"/containers/{details['Id']}", streams, wait)
-    made.pid = int(state.get("Pid") or 0)
-    await made.begin()
-    return made
+    attachment = ContainerAttachment(client, f"/containers/{details['Id']}", streams, wait)
+    attachment.pid = int(state.get("Pid") or 0)
+    await attachment.begin()
+    return attachment
 
 
 class ContainerAttachment(ContainerExecution):

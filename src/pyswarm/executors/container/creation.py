@@ -106,12 +106,12 @@ def create_body(
 def _environment(task: TaskContext) -> dict[str, str]:
     """Return the variables. A program finds its files by the same ones as in a task that is a
     process."""
-    places = {
+    mount_variables = {
         f"PYSWARM_MOUNT_{n}": mount.target for n, mount in enumerate(task.container.mounts, 1)
     }
     if task.secrets:
-        places["PYSWARM_SECRETS_DIR"] = SECRETS_ROOT
-    return {**places, **task.env}
+        mount_variables["PYSWARM_SECRETS_DIR"] = SECRETS_ROOT
+    return {**mount_variables, **task.env}
 
 
 def _host_config(task: TaskContext, is_podman: bool, seccomp: str) -> dict[str, Any]:
@@ -151,14 +151,14 @@ def _ulimits(ulimits: Sequence[Ulimit], is_podman: bool) -> Iterator[dict[str, A
     """Yield the limits. If any is set, Podman raises ``nofile`` and ``nproc`` to a million, and
     fails without the right to do so; so both are set to Podman's defaults for containers without
     limits."""
-    given = {ulimit.name: (ulimit.soft, ulimit.hard) for ulimit in ulimits}
-    if given and is_podman:
+    limits = {ulimit.name: (ulimit.soft, ulimit.hard) for ulimit in ulimits}
+    if limits and is_podman:
         files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         processes = resource.getrlimit(resource.RLIMIT_NPROC)[1]
         with suppress(OSError, ValueError):
             processes = min(processes, int(PID_MAX.read_text())) if processes > 0 else processes
-        given = {"nofile": (files, files), "nproc": (processes, processes)} | given
-    for name, (soft, hard) in given.items():
+        limits = {"nofile": (files, files), "nproc": (processes, processes)} | limits
+    for name, (soft, hard) in limits.items():
         yield {"Name": name, "Soft": soft, "Hard": hard}
 
 
@@ -191,21 +191,21 @@ def _mount_fields(
 ) -> dict[str, list[Any]]:
     """Return ``Mounts`` and ``Binds``. Only the older ``Binds`` can ask for an SELinux label, and
     Podman reads a volume's ``nocopy`` only there. Their syntax allows no colon in a path."""
-    found: dict[str, list[Any]] = {"Mounts": [], "Binds": []}
+    fields: dict[str, list[Any]] = {"Mounts": [], "Binds": []}
     for mount in mounts:
         if is_podman and _is_no_copy(mount) and _fits_binds(mount):
             mode = "ro" if mount.read_only else "rw"
-            found["Binds"].append(f"{mount.source}:{mount.target}:{mode},nocopy")
+            fields["Binds"].append(f"{mount.source}:{mount.target}:{mode},nocopy")
         else:
-            found["Mounts"].append(_mount(mount))
+            fields["Mounts"].append(_mount(mount))
     for target, source in files.items():
         is_fixed = target not in WRITABLE_FILES
         if has_selinux and ":" not in source + target:
-            found["Binds"].append(f"{source}:{target}:{'ro' if is_fixed else 'rw'},Z")
+            fields["Binds"].append(f"{source}:{target}:{'ro' if is_fixed else 'rw'},Z")
         else:
             bind = {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_fixed}
-            found["Mounts"].append(bind)
-    return {name: listed for name, listed in found.items() if listed}
+            fields["Mounts"].append(bind)
+    return {name: listed for name, listed in fields.items() if listed}
 
 
 def _extra_hosts(entries: Sequence[str]) -> Iterator[str]:

@@ -43,8 +43,8 @@ async def execute(client: EngineClient, container_id: str, command: Command) -> 
     }
     if command.tty and all(command.size):
         body["ConsoleSize"] = list(command.size)
-    made = await client.ask("POST", f"/containers/{container_id}/exec", None, body)
-    execution = ContainerExecution(client, f"/exec/{made['Id']}", command)
+    created = await client.ask("POST", f"/containers/{container_id}/exec", None, body)
+    execution = ContainerExecution(client, f"/exec/{created['Id']}", command)
     await execution.begin()
     return execution
 

@@ -184,35 +184,35 @@ class ContainerExecutor(Recreatable):
     ) -> TaskContainer:
         """Create a task's container and its networks; after an error, remove what was created."""
         labels = {} if self._is_persistent else {PROCESS_LABEL: this_process()}
-        made: list[TaskContainer] = []
+        created: list[TaskContainer] = []
 
         async def create_in(network: str, endpoints: Endpoints = MappingProxyType({})) -> str:
             with shield_request():
-                made.append(await self._create(task, name, image, labels, network, endpoints))
-                await connect(self.client, made[0].container_id, remaining_endpoints(endpoints))
-            return made[0].container_id
+                created.append(await self._create(task, name, image, labels, network, endpoints))
+                await connect(self.client, created[0].container_id, remaining_endpoints(endpoints))
+            return created[0].container_id
 
         try:
             endpoints = {} if task.wants_host_network else await self._networks.ensure(task)
             if task.attach is None:
                 await create_in("host" if task.wants_host_network else "", endpoints)
             else:
-                task = given = in_container(task)
-                if not self.client.is_podman and (file := hostname_file(given)):
+                task = original = in_container(task)
+                if not self.client.is_podman and (file := hostname_file(original)):
                     task = attrs.evolve(task, files={**task.files, file.path: file})
                 address = await self._namespaces.join(task, labels, endpoints, create_in)
-                made[0].address, container_id = address, made[0].container_id
+                created[0].address, container_id = address, created[0].container_id
                 self._files.write(task.id, named_hosts_file(task, container_id))
-                if task is not given and (file := hostname_file(given, container_id)):
+                if task is not original and (file := hostname_file(original, container_id)):
                     self._files.name_after_container(task.id, container_id, file)
         except BaseException:
             self._files.forget(task.id)
             with suppress(SwarmError), shield_request():
-                for own_task in made:
+                for own_task in created:
                     await delete(self.client, own_task.container_id)
                 await self._namespaces.leave(task.id)
             raise
-        return made[0]
+        return created[0]
 
     async def _create(
         self,
@@ -239,20 +239,20 @@ class ContainerExecutor(Recreatable):
         )
         body["Labels"].update(labels)
         with_first_endpoint(body, endpoints)
-        made = await create(self.client, task.name, body, TASK_LABEL)
+        created = await create(self.client, task.name, body, TASK_LABEL)
         if len(task.task.spec.networks) > len(endpoints) and not network:
             self._warn(
                 task,
                 "its containers are in the engine's own network",
                 self._why_networks_unavailable,
             )
-        for warning in items(made.get("Warnings")):
+        for warning in items(created.get("Warnings")):
             self._warn(task, f"the engine says: {warning}")
         return TaskContainer(
             self.client,
             self._watch,
             task.id,
-            str(made["Id"]),
+            str(created["Id"]),
             stop_signal=task.container.stop_signal or image.stop_signal or "SIGTERM",
             grace_s=task.stop_grace_seconds,
             is_terminal=task.container.tty,
@@ -303,10 +303,10 @@ class ContainerExecutor(Recreatable):
 
     async def rejoin(self, task: TaskContext, /) -> None:
         """Reattach a container that survived a restart of its node to its task's networks."""
-        own = await self._get(task.id)
-        details = await own.inspect()
+        container = await self._get(task.id)
+        details = await container.inspect()
         if is_live(fields(details, "State")) and self._namespaces.adopt(task.id, details):
-            own.address = await self._namespaces.complete(in_container(task), details)
+            container.address = await self._namespaces.complete(in_container(task), details)
 
     async def shutdown(self, task_id: str, /) -> None:
         task = await self._get(task_id)

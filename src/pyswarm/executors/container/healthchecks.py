@@ -51,10 +51,10 @@ def failure_note(details: Mapping[str, Any]) -> str:
     if not last or not last[0].get("ExitCode"):
         return ""
     failures, retries = int(health.get("FailingStreak") or 0), int(check.get("Retries") or 0)
-    why = probe_failure(int(last[0]["ExitCode"]), str(last[0].get("Output") or ""))
+    reason = probe_failure(int(last[0]["ExitCode"]), str(last[0].get("Output") or ""))
     is_ill = health_of(details) == "unhealthy"  # engines know more states than tasks have
     state = HealthState.UNHEALTHY if is_ill else HealthState.STARTING
-    return health_note(state, failures, retries, why)
+    return health_note(state, failures, retries, reason)
 
 
 def unhealthy_exit(details: Mapping[str, Any]) -> Exited:

@@ -46,20 +46,20 @@ class EngineImages:
         Raises :class:`TaskRejected` if the image does not exist.
         """
         reference = parse_image(name)
-        found = await self._find(reference)
+        details = await self._find(reference)
         problem = ""
         is_own = self._client.is_podman and reference.domain == LOCAL_REGISTRY
-        if found is None or not (reference.digest or is_own):
-            is_present = found is not None
+        if details is None or not (reference.digest or is_own):
+            is_present = details is not None
             problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
-            if found is None or not problem:
-                found = await self._find(reference)
-        if found is None:
+            if details is None or not problem:
+                details = await self._find(reference)
+        if details is None:
             raise TaskRejected(f"No such image: {name}" + (f" ({problem})" if problem else ""))
         if problem and name not in self.known:
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
-        self.known[name] = found
-        return api_name(reference), found
+        self.known[name] = details
+        return api_name(reference), details
 
     async def _find(self, reference: ImageReference) -> Image | None:
         try:

@@ -49,9 +49,9 @@ class Leftovers:
             response = await self._client.ask(
                 "GET", "/containers/json", query, timeout_s=LIST_TIMEOUT_S
             )
-            found = items(response)
+            rows = items(response)
             for container_id in abandoned_containers(
-                found, self._node_id, self.tasks, self._inherited
+                rows, self._node_id, self.tasks, self._inherited
             ):
                 await delete(self._client, container_id)
         except SwarmError as error:

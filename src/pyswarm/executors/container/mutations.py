@@ -35,8 +35,8 @@ def shield_request() -> Iterator[None]:
 async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any] | None:
     """Return the container with this label, as the engine lists it."""
     query = {"all": True, "filters": {"label": [f"{label}={value}"]}}
-    found = items(await client.ask("GET", "/containers/json", query))
-    return found[0] if found else None
+    rows = items(await client.ask("GET", "/containers/json", query))
+    return rows[0] if rows else None
 
 
 async def create(
@@ -47,15 +47,15 @@ async def create(
     until = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
-            made = await client.ask("POST", "/containers/create", {"name": name}, body)
-            assert isinstance(made, dict)
-            return made
+            created = await client.ask("POST", "/containers/create", {"name": name}, body)
+            assert isinstance(created, dict)
+            return created
         except EngineRefusal as refusal:
             if refusal.status not in (409, 500) or trio.current_time() > until:
                 raise
-            found = await find(client, label, body["Labels"][label])
-            if found is not None:
-                await delete(client, found["Id"])
+            existing = await find(client, label, body["Labels"][label])
+            if existing is not None:
+                await delete(client, existing["Id"])
             elif "already in use" in refusal.message:  # the engine still handles an earlier one
                 await trio.sleep(RETRY_S)
             else:

@@ -121,8 +121,8 @@ class Holders:
             details = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
             state = fields(details, "State")
             if not state.get("Running"):
-                what = "the engine has ended the container of the task's networks"
-                raise TemporaryFailure(what)
+                message = "the engine has ended the container of the task's networks"
+                raise TemporaryFailure(message)
             if _runs_program(int(state.get("Pid") or 0), PROGRAM):
                 return details
             if trio.current_time() > until:
@@ -180,8 +180,8 @@ class TaskNamespaces:
                 # When an engine is back, the holders of tasks that do not run yet are cleaned up.
                 if refusal.status not in (404, 409):
                     raise
-                what = "the container of the task's networks was removed while it started"
-                raise TemporaryFailure(what) from refusal
+                message = "the container of the task's networks was removed while it started"
+                raise TemporaryFailure(message) from refusal
         if self._client.is_podman:
             await create(f"container:{holder}")
         return await self.complete(task, details, details)
@@ -205,9 +205,9 @@ class TaskNamespaces:
         """Return whether a container, as the engine describes it, is in a namespace that a node
         made."""
         mode = str(fields(details, "HostConfig").get("NetworkMode") or "")
-        kind, _, place = mode.partition(":")
+        kind, _, target = mode.partition(":")
         if kind == "container":
-            self._holders[task_id] = place
+            self._holders[task_id] = target
         return kind in ("container", "ns")
 
     async def leave(self, task_id: str) -> None:

@@ -33,9 +33,9 @@ class LocalNetworks:
         self._by_task: dict[str, list[str]] = {}  # the names of each task's networks
         self._lock = trio.Lock()
 
-    def adopt(self, task_id: str, found: Mapping[str, Any]) -> None:
+    def adopt(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Note the networks of a container from before a restart of the node."""
-        self._by_task[task_id] = list(fields(found, "NetworkSettings", "Networks"))
+        self._by_task[task_id] = list(fields(details, "NetworkSettings", "Networks"))
 
     async def ensure(self, task: TaskContext) -> Endpoints:
         """Create the task's node-local networks, and return its container's endpoints there."""
@@ -62,9 +62,9 @@ class LocalNetworks:
 async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
     """Return the engine's network with exactly this name; empty if there is none."""
     with suppress(NoSuchObject):
-        found = fields(await client.ask("GET", f"/networks/{quote(name, safe='')}"))
-        if found.get("Name") == name:  # the engine also finds networks by a prefix of their id
-            return found
+        existing = fields(await client.ask("GET", f"/networks/{quote(name, safe='')}"))
+        if existing.get("Name") == name:  # the engine also finds networks by a prefix of their id
+            return existing
     return {}
 
 
@@ -72,21 +72,21 @@ async def ensure_network(client: EngineClient, network: Network) -> None:
     """Create the engine's network for a node-local network of the swarm, unless it exists."""
     if _is_predefined(network):
         return
-    found = await find_network(client, network.spec.name)
-    if found and fields(found, "Labels").get(NETWORK_LABEL, network.id) == network.id:
+    existing = await find_network(client, network.spec.name)
+    if existing and fields(existing, "Labels").get(NETWORK_LABEL, network.id) == network.id:
         return
-    if found:  # it was left by an earlier network of the same name
-        await client.ask("DELETE", f"/networks/{found['Id']}")
+    if existing:  # it was left by an earlier network of the same name
+        await client.ask("DELETE", f"/networks/{existing['Id']}")
     await client.ask("POST", "/networks/create", None, _create_body(network))
 
 
 async def remove(client: EngineClient, name: str) -> None:
     """Remove the network that :func:`ensure_network` created, unless a container still uses it."""
     with suppress(EngineRefusal):
-        found = await find_network(client, name)
-        is_labelled = NETWORK_LABEL in fields(found, "Labels")
-        if is_labelled or fields(found, "ConfigFrom").get("Network"):
-            await client.ask("DELETE", f"/networks/{found['Id']}")
+        existing = await find_network(client, name)
+        is_labelled = NETWORK_LABEL in fields(existing, "Labels")
+        if is_labelled or fields(existing, "ConfigFrom").get("Network"):
+            await client.ask("DELETE", f"/networks/{existing['Id']}")
 
 
 def with_first_endpoint(body: dict[str, Any], endpoints: Endpoints) -> None:

@@ -52,11 +52,11 @@ def this_process() -> str:
 
 def has_ended(process: str) -> bool:
     """Return whether the process of a label has certainly ended."""
-    here, _, rest = process.rpartition("/")
-    here, _, pid = here.rpartition("/")
+    host, _, rest = process.rpartition("/")
+    host, _, pid = host.rpartition("/")
     return (
-        bool(here)
-        and here == _host_identity()
+        bool(host)
+        and host == _host_identity()
         and pid.isdecimal()
         and _start_time(int(pid)) != rest
     )
@@ -71,7 +71,7 @@ def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]
 
 
 def abandoned_containers(
-    found: Collection[Mapping[str, Any]],
+    rows: Collection[Mapping[str, Any]],
     node_id: str,
     tasks: Collection[str],
     inherited: Collection[str] = (),
@@ -79,8 +79,8 @@ def abandoned_containers(
     """Yield the ids of the containers, as the engine lists them, that the node ``node_id`` has to
     remove. These include the holders of ``inherited`` tasks that do not run. The holder of any
     other task stays, because that task may be about to start."""
-    live = {fields(row, "Labels").get(TASK_LABEL) for row in found if row.get("State") in RUNNING}
-    for container in found:
+    live = {fields(row, "Labels").get(TASK_LABEL) for row in rows if row.get("State") in RUNNING}
+    for container in rows:
         labels = fields(container, "Labels")
         holds = labels.get(HOLDER_LABEL)
         is_idle = holds in inherited and holds not in live

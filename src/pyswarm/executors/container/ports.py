@@ -27,23 +27,23 @@ def port_key(port: PortConfig) -> str:
 
 def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     """Return the ports for the engine to publish: all of them if there is no mesh."""
-    found: dict[str, list[dict[str, str]]] = {}
+    by_port: dict[str, list[dict[str, str]]] = {}
     has_mesh = bool(task.host_env)  # which says where a program of the host may listen
     for port in task.task.endpoint.ports if task.task.endpoint else ():
         if has_mesh and port.publish_mode is PublishMode.INGRESS:
-            place = {"HostIp": LOOPBACK, "HostPort": ""}
+            binding = {"HostIp": LOOPBACK, "HostPort": ""}
         else:
-            place = {"HostPort": str(port.published_port or "")}
-        found.setdefault(port_key(port), []).append(place)
-    return found
+            binding = {"HostPort": str(port.published_port or "")}
+        by_port.setdefault(port_key(port), []).append(binding)
+    return by_port
 
 
-def host_ports(found: Mapping[str, Any]) -> tuple[PortConfig, ...]:
+def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     """Return the ports that the engine published on all interfaces, from its answer."""
     ports = []
-    for name, places in fields(found, "NetworkSettings", "Ports").items():
+    for name, published in fields(details, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
-        wide = [binding for binding in items(places) if binding.get("HostIp") != LOOPBACK]
+        wide = [binding for binding in items(published) if binding.get("HostIp") != LOOPBACK]
         for port in sorted(
             {int(binding["HostPort"]) for binding in wide if binding.get("HostPort")}
         ):
@@ -52,16 +52,16 @@ def host_ports(found: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     return tuple(ports)
 
 
-def address_of_port(found: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
+def address_of_port(details: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
     """Return the address at which this host reaches a port of a container."""
-    if fields(found, "HostConfig").get("NetworkMode") == "host":
+    if fields(details, "HostConfig").get("NetworkMode") == "host":
         return LOOPBACK, port
-    for network in fields(found, "NetworkSettings", "Networks").values():
+    for network in fields(details, "NetworkSettings", "Networks").values():
         address, gateway = fields(network).get("IPAddress"), fields(network).get("Gateway")
         if address and gateway and _is_host_address(gateway):
             return address, port
     published: Sequence[Any] = items(
-        fields(found, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
+        fields(details, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
     )
     numbers = [int(binding["HostPort"]) for binding in published if binding.get("HostPort")]
     return (LOOPBACK, numbers[0]) if numbers else None

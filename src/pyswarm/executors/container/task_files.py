@@ -43,12 +43,12 @@ class TaskFiles:
 
         Raises :class:`TaskRejected` if there is no memory for them, or no right to set an owner.
         """
-        found: dict[str, str] = {}
+        paths: dict[str, str] = {}
         for file in files:
             path = self._directory_of(task_id) / f"{file.kind}s" / relative(file)
             self._write(path, file)
-            found[file.path] = str(path)
-        return found
+            paths[file.path] = str(path)
+        return paths
 
     def name_after_container(self, task_id: str, container_id: str, file: TaskFile) -> None:
         """Replace a written file by a link to a path with the container's id, as Docker's own have.
@@ -89,10 +89,10 @@ class TaskFiles:
             if root.path is not None:
                 shutil.rmtree(root.path / task_id, ignore_errors=True)
 
-    def leave_placeholders(self, task_id: str, found: Mapping[str, Any]) -> None:
-        """Make placeholders for the files of the container that the engine describes as ``found``.
-        Errors are ignored: only copies need them."""
-        for mount in items(found.get("Mounts")):
+    def leave_placeholders(self, task_id: str, details: Mapping[str, Any]) -> None:
+        """Make placeholders for the files of the container that the engine describes as
+        ``details``. Errors are ignored: only copies need them."""
+        for mount in items(details.get("Mounts")):
             source = Path(mount.get("Source") or "")
             for directory in source.parents:
                 root = directory.parent
@@ -158,5 +158,5 @@ def _chown_in_user_namespace(
         if done.returncode:
             raise OSError(done.stderr.strip() or f"exit code {done.returncode}")
     except OSError as reason:
-        what = f"{file.kind} {file.name} cannot be given to user {file.uid}"
-        raise TaskRejected(f"{what}: {reason}") from None
+        message = f"{file.kind} {file.name} cannot be given to user {file.uid}"
+        raise TaskRejected(f"{message}: {reason}") from None

@@ -24,7 +24,7 @@ class EngineVolumes:
     async def list(self) -> list[Volume]:
         """Return the volumes by name."""
         response = await self._client.ask("GET", "/volumes")
-        found = [
+        volumes = [
             Volume(
                 name=str(volume["Name"]),
                 path=str(volume.get("Mountpoint") or ""),
@@ -35,7 +35,7 @@ class EngineVolumes:
             )
             for volume in items(fields(response).get("Volumes"))
         ]
-        return sorted(found, key=lambda volume: volume.name)
+        return sorted(volumes, key=lambda volume: volume.name)
 
     async def create(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
@@ -77,10 +77,10 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                 "DriverOpts": dict(requested.driver_options),
                 "Labels": dict(requested.labels),
             }
-            made = await client.ask("POST", "/volumes/create", None, body)
-            if made.get("Driver") != body["Driver"]:  # Podman ignores another driver
+            created = await client.ask("POST", "/volumes/create", None, body)
+            if created.get("Driver") != body["Driver"]:  # Podman ignores another driver
                 raise TaskRejected(
-                    f"volume {mount.source} already exists with driver {made['Driver']}"
+                    f"volume {mount.source} already exists with driver {created['Driver']}"
                 )
 
 
@@ -89,5 +89,5 @@ def _check_source(client: EngineClient, mount: Mount) -> None:
     if not client.is_podman or not client.address.socket or is_made:
         return
     if not os.path.lexists(mount.source):
-        what = f"bind source path does not exist: {mount.source}"
-        raise TaskRejected(f'invalid mount config for type "bind": {what}')
+        message = f"bind source path does not exist: {mount.source}"
+        raise TaskRejected(f'invalid mount config for type "bind": {message}')

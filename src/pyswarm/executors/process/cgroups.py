@@ -56,15 +56,18 @@ class Cgroups:
             rows = (line.split(":", 2) for line in lines)
             paths = {name: path for _, names, path in rows for name in names.split(",")}
             if (root / "cgroup.controllers").exists():
-                version, there = 2, _read_words(root, "controllers")
-                own = dict.fromkeys(CONTROLLERS, _own_group(root, paths.get("", "/")))
+                version, available = 2, _read_words(root, "controllers")
+                own_groups = dict.fromkeys(CONTROLLERS, _own_group(root, paths.get("", "/")))
             else:
-                version, there = 1, list(paths)
-                own = {name: _own_group(root / name, paths.get(name, "/")) for name in CONTROLLERS}
+                version, available = 1, list(paths)
+                own_groups = {
+                    name: _own_group(root / name, paths.get(name, "/")) for name in CONTROLLERS
+                }
             if all(
-                name in there and os.access(own[name] / "cgroup.procs", os.W_OK) for name in own
+                name in available and os.access(own_groups[name] / "cgroup.procs", os.W_OK)
+                for name in own_groups
             ):
-                return cls(version, own)
+                return cls(version, own_groups)
         return cls(0)
 
     def make(self, task_id: str, wanted: ResourceRequirements) -> tuple[str, ...]:
@@ -73,51 +76,51 @@ class Cgroups:
 
         Raises :class:`TaskRejected` for a limit that the kernel refuses.
         """
-        made: list[str] = []
+        directories: list[str] = []
         try:
             for controller, files in self._limit_files(wanted).items():
                 directory = self._parent(self._own[controller]) / task_id
                 make_directory(directory, 0o755)
-                made.append(str(directory))
+                directories.append(str(directory))
                 for file, value in files.items():
                     _write(directory / file, value)
         except OSError as error:
-            self.remove(made)
+            self.remove(directories)
             raise TaskRejected(f"a limit cannot be set: {error}") from error
-        return tuple(dict.fromkeys(made))
+        return tuple(dict.fromkeys(directories))
 
-    def _parent(self, own: Path) -> Path:
+    def _parent(self, own_group: Path) -> Path:
         """Return this node's locked directory in its own group, which is created if necessary."""
         for _ in range(ATTEMPTS):
-            if own in self._parents:
-                parent, lock = self._parents[own]
+            if own_group in self._parents:
+                parent, lock = self._parents[own_group]
                 if lock.is_at(parent):
                     if self.version == 2:
-                        self._delegate(own, parent)
+                        self._delegate(own_group, parent)
                     return parent
-                self._parents.pop(own)[1].close()
-            parent = own / f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}"
+                self._parents.pop(own_group)[1].close()
+            parent = own_group / f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}"
             make_directory(parent, 0o755)
             with suppress(FileNotFoundError, BlockingIOError):  # another node is sweeping
-                self._parents[own] = parent, FileLock(parent)
-        raise OSError(f"another program keeps removing the groups in {own}")
+                self._parents[own_group] = parent, FileLock(parent)
+        raise OSError(f"another program keeps removing the groups in {own_group}")
 
-    def _delegate(self, own: Path, parent: Path) -> None:
+    def _delegate(self, own_group: Path, parent: Path) -> None:
         """Enable the controllers for the tasks' groups."""
         wanted = " ".join(f"+{name}" for name in self._own)
         # A systemd unit without Delegate=yes lacks the controllers.
-        if not set(self._own) <= set(_read_words(own, "controllers")):
-            for above in reversed(own.parents):
+        if not set(self._own) <= set(_read_words(own_group, "controllers")):
+            for above in reversed(own_group.parents):
                 if (above / "cgroup.controllers").exists():
                     _write(above / "cgroup.subtree_control", wanted)
         for _ in range(ATTEMPTS):
             # The root may have processes. Elsewhere the kernel would accept "cpu" and "pids" in a
             # group with processes, but make it a threaded one, whose children cannot take any.
-            if (own / "cgroup.type").exists() and _read_words(own, "procs"):
-                make_directory(own / LEAF, 0o755)
-                _move_processes(own, own / LEAF)
+            if (own_group / "cgroup.type").exists() and _read_words(own_group, "procs"):
+                make_directory(own_group / LEAF, 0o755)
+                _move_processes(own_group, own_group / LEAF)
             try:
-                _write(own / "cgroup.subtree_control", wanted)
+                _write(own_group / "cgroup.subtree_control", wanted)
                 break
             except OSError as error:
                 if error.errno != errno.EBUSY:  # otherwise a process has forked meanwhile
@@ -164,20 +167,20 @@ class Cgroups:
     def close(self) -> None:
         """Remove this node's groups. The last node also moves the processes back."""
         while self._parents:
-            own, (parent, lock) = self._parents.popitem()
+            own_group, (parent, lock) = self._parents.popitem()
             _remove_group(parent)
             lock.close()
             with suppress(OSError):
-                if [path.name for path in own.iterdir() if path.is_dir()] == [LEAF]:
+                if [path.name for path in own_group.iterdir() if path.is_dir()] == [LEAF]:
                     disabled = " ".join(f"-{name}" for name in self._own)
-                    _write(own / "cgroup.subtree_control", disabled)
-                    _move_processes(own / LEAF, own)
-                    (own / LEAF).rmdir()
+                    _write(own_group / "cgroup.subtree_control", disabled)
+                    _move_processes(own_group / LEAF, own_group)
+                    (own_group / LEAF).rmdir()
 
     def sweep(self) -> None:
         """Remove the empty groups of nodes that have ended."""
-        for own in set(self._own.values()):
-            for parent in own.glob(f"{PREFIX}*-*"):
+        for own_group in set(self._own.values()):
+            for parent in own_group.glob(f"{PREFIX}*-*"):
                 with suppress(OSError):
                     lock = FileLock(parent)
                     _remove_group(parent)

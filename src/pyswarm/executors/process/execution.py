@@ -252,9 +252,10 @@ def _close(fd: int) -> None:
     os.close(fd)
 
 
-def command_error(why: str, number: int = 0) -> CommandFailed:
+def command_error(reason: str, number: int = 0) -> CommandFailed:
     """Return the error for a reason and its ``errno``, in the words of Docker's runtime."""
     return CommandFailed(
-        f"OCI runtime exec failed: exec failed: unable to start container process: {why}: unknown",
+        "OCI runtime exec failed: exec failed: unable to start container process: "
+        f"{reason}: unknown",
         NOT_FOUND if number == errno.ENOENT else CANNOT_RUN,
     )

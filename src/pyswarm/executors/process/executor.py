@@ -128,8 +128,8 @@ class ProcessExecutor(Recreatable):
     ) -> None:
         if live_restore and sys.platform != "linux":
             raise InvalidArgument(f"live_restore=True needs Linux, but this is {sys.platform}")
-        place = checked_path(state_dir, "state_dir") if state_dir else None
-        self._directories = Directories(place, live_restore=live_restore)
+        directory = checked_path(state_dir, "state_dir") if state_dir else None
+        self._directories = Directories(directory, live_restore=live_restore)
         self._images = {**HOST_IMAGES, **(images or {})}
         self._hostname = hostname
         self._labels = dict(labels or {})
@@ -254,13 +254,13 @@ class ProcessExecutor(Recreatable):
             )
         self._has_searched = True
         with trio.CancelScope(shield=True):
-            found = await self._files.run(find_survivors, self._directories.all_live())
-            self._unstarted = set(found.unstarted)
-            for task, messages in found.ended:
+            survivors = await self._files.run(find_survivors, self._directories.all_live())
+            self._unstarted = set(survivors.unstarted)
+            for task, messages in survivors.ended:
                 task.process = await SupervisedTask.replay(task.launch, self._launcher, messages)
                 self._register_adopted(task, AdoptedTask(task.context.id))
-            await self._resume(found.running)
-        return found.lost
+            await self._resume(survivors.running)
+        return survivors.lost
 
     async def _resume(self, running: Sequence[RunningTask]) -> None:
         """Connect to tasks that still run. Without live restore, end them."""
@@ -439,11 +439,13 @@ class ProcessExecutor(Recreatable):
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str] | None = None
     ) -> None:
         """Create a volume, unless it exists. Raises :class:`TaskRejected`."""
-        made = VolumeOptions(labels=labels, driver_options=options or {})
-        is_mounted = needs_mount(made.driver_options) and not options_error(made.driver_options)
+        volume_options = VolumeOptions(labels=labels, driver_options=options or {})
+        is_mounted = needs_mount(volume_options.driver_options) and not options_error(
+            volume_options.driver_options
+        )
         if is_mounted and not self._confined:
             raise TaskRejected(f"create {name}: its driver options require a mount: {NEEDS_ROOT}")
-        await self._files.run(self._directories.volumes.ensure, name, made)
+        await self._files.run(self._directories.volumes.ensure, name, volume_options)
 
     @property
     def volumes_in_use(self) -> tuple[str, ...]:
@@ -532,15 +534,15 @@ class ProcessExecutor(Recreatable):
         await private_paths.wait_complete()
         with exhaustion_is_temporary():
             launch = await self._files.run(self._preparer.final_launch, task)
-        own: tuple[int, ...] = ()
+        namespace_fds: tuple[int, ...] = ()
         if task.context.attach is not None:
             attachment = await task.context.attach()
-            own, task.address = (attachment.namespace,), attachment.address
-            own += (attachment.owner,) if attachment.owner >= 0 else ()
+            namespace_fds, task.address = (attachment.namespace,), attachment.address
+            namespace_fds += (attachment.owner,) if attachment.owner >= 0 else ()
         hold = await self._mounts.hold(task.uses)
         try:
             self._check_may_start(task)  # a file server may have been slow
-            task.process = await self._start_supervised(launch, hold, own)
+            task.process = await self._start_supervised(launch, hold, namespace_fds)
         finally:
             hold.close()
             if task.process is None:
@@ -552,14 +554,14 @@ class ProcessExecutor(Recreatable):
             raise TaskFailed("the task was stopped before it was started")
 
     async def _start_supervised(
-        self, launch: Launch, hold: MountLease, own: tuple[int, ...]
+        self, launch: Launch, hold: MountLease, namespace_fds: tuple[int, ...]
     ) -> SupervisedTask:
         """Wait for a supervised task. Closing the executor waits for this."""
         self._launching += 1
         self._launched = trio.Event()
         try:
             return await SupervisedTask.launch(
-                launch, self._launcher, (*hold.descriptors, *own), on_end=hold.release
+                launch, self._launcher, (*hold.descriptors, *namespace_fds), on_end=hold.release
             )
         finally:
             self._launching -= 1

@@ -59,10 +59,10 @@ class Handover:
         os.chdir("/")
         self.listener.listen()
 
-    def accept(self, control: int, task: int, given: "list[int]") -> bool:
+    def accept(self, control: int, task: int, mount_fds: "list[int]") -> bool:
         """Greet a node, and move its connection to the descriptor ``control``. Return whether that
         succeeded."""
-        fields = [str(os.getpid()), str(task), ",".join(map(str, given)), self.record]
+        fields = [str(os.getpid()), str(task), ",".join(map(str, mount_fds)), self.record]
         data = "\0".join(fields).encode()
         try:
             with self.listener.accept()[0] as node:

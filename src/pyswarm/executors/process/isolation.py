@@ -103,26 +103,30 @@ def _is_usable(python: str, method: Method) -> bool:
 
 
 def with_isolation(
-    plan: str, method: Method, hidden: Iterable[Path], own: Sequence[str], *, may_trace: bool
+    plan: str, method: Method, hidden: Iterable[Path], own_paths: Sequence[str], *, may_trace: bool
 ) -> str:
     """Return the plan with the paths to hide: ``hidden``, and those of this process's nodes.
 
-    ``own`` are the paths that the task must still see. With ``may_trace`` the task may inspect
-    other processes. Blocks on the disk.
+    ``own_paths`` are the paths that the task must still see. With ``may_trace`` the task may
+    inspect other processes. Blocks on the disk.
     """
-    mounted = [os.path.realpath(path) for path in own]
-    kept = list(mounted)
+    mounted = [os.path.realpath(path) for path in own_paths]
+    visible = list(mounted)
     hide = {os.path.realpath(path) for path in set(hidden)}
     for path in private_paths.registered():
         hide.add(path)
-        kept += _user_files(path)
+        visible += _user_files(path)
     hide = {path for path in hide if not any(_is_inside(path, top) for top in mounted)}
-    kept = [path for path in kept if path not in hide and any(_is_inside(path, x) for x in hide)]
+    visible = [
+        path for path in visible if path not in hide and any(_is_inside(path, x) for x in hide)
+    ]
     if method is Method.LANDLOCK:  # its rules cannot deny anything below an allowed directory
-        kept = [
-            path for path in kept if not any(_is_inside(hidden_path, path) for hidden_path in hide)
+        visible = [
+            path
+            for path in visible
+            if not any(_is_inside(hidden_path, path) for hidden_path in hide)
         ]
-    more = {"isolation": method, "hide": sorted(hide), "keep": kept, "may_trace": may_trace}
+    more = {"isolation": method, "hide": sorted(hide), "keep": visible, "may_trace": may_trace}
     return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **more})
 
 
@@ -134,8 +138,10 @@ def is_above_private_path(directory: str) -> bool:
 
 def _user_files(state_dir: str) -> list[str]:
     with suppress(OSError), os.scandir(state_dir) as entries:
-        found = [entry.path for entry in entries if entry.name.partition(".")[0] not in NODE_FILES]
-        return sorted(found)[:USER_FILES_MAX]
+        user_files = [
+            entry.path for entry in entries if entry.name.partition(".")[0] not in NODE_FILES
+        ]
+        return sorted(user_files)[:USER_FILES_MAX]
     return []
 
 

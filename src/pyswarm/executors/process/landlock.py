@@ -32,12 +32,12 @@ def abi() -> int:
     return max(0, int(libc.syscall(SYS_CREATE_RULESET, None, 0, CREATE_RULESET_VERSION)))
 
 
-def deny(hidden: "list[str]", kept: "list[str]") -> None:
-    """Deny this process to read or connect to anything in ``hidden`` that is not in ``kept``."""
+def deny(hidden: "list[str]", visible: "list[str]") -> None:
+    """Deny this process to read or connect to anything in ``hidden`` that is not in ``visible``."""
     access = READ_FILE | (RESOLVE_UNIX if abi() >= ABI_RESOLVE_UNIX else 0)
     ruleset = create(access | REFER, 0)
     allow(ruleset, "/", REFER)  # the kernel still refuses a move or link that would gain access
-    for path in (*siblings(hidden), *kept):
+    for path in (*siblings(hidden), *visible):
         allow(ruleset, path, access)
     check_result(libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
     enforce(ruleset)
@@ -60,14 +60,14 @@ def siblings(hidden: "list[str]") -> "list[str]":
         while path != "/":
             path = os.path.dirname(path)
             above.add(path)
-    found = []
+    paths = []
     for directory in above:
         if not any(f"{directory}/".startswith(f"{path}/") for path in hidden):
             try:
-                found += [os.path.join(directory, name) for name in os.listdir(directory)]
+                paths += [os.path.join(directory, name) for name in os.listdir(directory)]
             except OSError:
                 pass  # entries that cannot be listed get no rule
-    return [path for path in found if path not in above and path not in hidden]
+    return [path for path in paths if path not in above and path not in hidden]
 
 
 def allow(ruleset: int, path: str, access: int) -> None:

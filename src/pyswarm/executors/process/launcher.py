@@ -74,16 +74,16 @@ class ZygoteClient:
         """Whether the process still runs. Its supervisors end with it."""
         return self._process.poll() is None
 
-    def start(self, frame: bytes, given: Sequence[int] = ()) -> tuple[int, socket.socket]:
+    def start(self, frame: bytes, mount_fds: Sequence[int] = ()) -> tuple[int, socket.socket]:
         """Start a supervisor; return its process id and our end of its socket.
 
-        ``given`` are descriptors of mounts for its task. Raises ``OSError`` if no process can be
-        created, ``ZygoteGone`` if the zygote does not answer.
+        ``mount_fds`` are descriptors of mounts for its task. Raises ``OSError`` if no process can
+        be created, ``ZygoteGone`` if the zygote does not answer.
         """
         ours, theirs = fork.socket_pair()
         try:
             with theirs:
-                word, number = self._request("start", theirs.fileno(), *given).split()
+                word, number = self._request("start", theirs.fileno(), *mount_fds).split()
             if word != "pid":
                 raise OSError(int(number), os.strerror(int(number)))
             with suppress(OSError):  # it ended at once: the reader will see
@@ -134,13 +134,13 @@ class Launcher:
         self.thread: DedicatedThread = DedicatedThread("pyswarm launcher")
 
     async def start(
-        self, frame: bytes, given: Sequence[int] = ()
+        self, frame: bytes, mount_fds: Sequence[int] = ()
     ) -> tuple[ZygoteClient, int, socket.socket]:
         """Start a supervisor; return its zygote, its process id, and our end of its socket.
 
-        ``given`` are descriptors of mounts for its task.
+        ``mount_fds`` are descriptors of mounts for its task.
         """
-        return await self.thread.run(self._start, frame, given)
+        return await self.thread.run(self._start, frame, mount_fds)
 
     def keep(self, zygote: ZygoteClient, pid: int, connection: socket.socket) -> bool:
         """Take over an idle supervisor and its socket. Return False if there are enough."""
@@ -158,8 +158,10 @@ class Launcher:
             self._zygote = None
         self.thread.stop()
 
-    def _start(self, frame: bytes, given: Sequence[int]) -> tuple[ZygoteClient, int, socket.socket]:
-        while self._idle and not given:  # only a new supervisor can receive descriptors
+    def _start(
+        self, frame: bytes, mount_fds: Sequence[int]
+    ) -> tuple[ZygoteClient, int, socket.socket]:
+        while self._idle and not mount_fds:  # only a new supervisor can receive descriptors
             zygote, pid, connection = idle = self._idle.pop()
             if zygote.is_running and _resume(connection, frame):
                 return idle
@@ -168,7 +170,7 @@ class Launcher:
             if self._zygote is None:
                 self._zygote = ZygoteClient(self._python)
             try:
-                return self._zygote, *self._zygote.start(frame, given)
+                return self._zygote, *self._zygote.start(frame, mount_fds)
             except ZygoteGone:
                 self._zygote.close()
                 self._zygote = None

@@ -33,7 +33,7 @@ def generations(directory: Path) -> list[int]:
         names = os.listdir(directory)
     except FileNotFoundError:
         return []
-    return sorted(int(found[1]) for name in names if (found := _NAME.match(name)))
+    return sorted(int(match[1]) for name in names if (match := _NAME.match(name)))
 
 
 class LogReader:
@@ -203,12 +203,12 @@ def log_limits(driver: LogDriver | None) -> tuple[int, int]:
 
 
 def _size(text: str) -> int:
-    found = _SIZE.fullmatch(text.strip())
+    match = _SIZE.fullmatch(text.strip())
     if text == "-1":
         return LOG_SIZE_BYTES_MAX
-    if not found or not int(found[1]):
+    if not match or not int(match[1]):
         raise TaskRejected(f"invalid size: '{text}'")
-    return int(found[1]) * _UNITS[found[2].lower()]
+    return int(match[1]) * _UNITS[match[2].lower()]
 
 
 def _count(text: str) -> int:

@@ -114,19 +114,19 @@ class Preparer:
         )
         launch.frame()  # refuses here what cannot be encoded for a supervisor
         seen = tuple(filter(None, paths))
-        made = ProcessTask(
+        prepared = ProcessTask(
             task, launch, number, around.volumes, around.uses, seen, chosen_ports(task)
         )
-        return self._make_survivable(made) if self._live_restore else made
+        return self._make_survivable(prepared) if self._live_restore else prepared
 
     def _make_survivable(self, task: ProcessTask) -> ProcessTask:
         """Let the task outlive its node, together with its secrets and its hosts file."""
         hosts = Path(task.context.env.get("PYSWARM_HOSTS", "")).parent
-        kept = [self._directories.memory_root()]
-        kept += [hosts] if hosts.name.startswith(PREFIX) else []
+        needed = [self._directories.memory_root()]
+        needed += [hosts] if hosts.name.startswith(PREFIX) else []
         live = self._directories.live(task.context.id)
         try:
-            task.launch = make_survivable(task, live, tuple(map(str, kept)))
+            task.launch = make_survivable(task, live, tuple(map(str, needed)))
         except BaseException:
             self.remove(task.context.id, task.launch.cgroups)
             raise
@@ -142,20 +142,20 @@ class Preparer:
         context = task.context
         if not task.begun.is_set() and not all(map(os.path.exists, task.paths)):
             # A cleaner of temporary files has removed them since the task was prepared.
-            made = self.make(
+            prepared = self.make(
                 context, find_image(self._images, context.container.image), task.launch.argv
             )
-            task.launch, task.paths = made.launch, made.paths
+            task.launch, task.paths = prepared.launch, prepared.paths
         if (method := self._method()) is Method.NONE:
             return task.launch
         hidden = self._directories.secret_roots()
         if method is not Method.LANDLOCK:
             hidden += self._directories.data_roots()
-        own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
+        own_paths = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
         may_trace = capability_numbers(["SYS_PTRACE"]) <= capability_numbers(
             context.container.capability_add, "CapAdd"
         )
-        plan = with_isolation(task.launch.plan, method, hidden, own, may_trace=may_trace)
+        plan = with_isolation(task.launch.plan, method, hidden, own_paths, may_trace=may_trace)
         return attrs.evolve(task.launch, plan=plan)
 
     def resolve(self, task: ProcessTask, command: Command) -> CommandSpec:
@@ -192,7 +192,7 @@ class Preparer:
         self, task: TaskContext, user: User, work: Path, is_closed: bool
     ) -> SandboxPlan:
         directories = self._directories
-        place = TaskDirectories(
+        task_directories = TaskDirectories(
             volumes=directories.volumes,
             directory=directories.task(task.id),
             work=work,
@@ -200,7 +200,7 @@ class Preparer:
             memory=lambda: directories.memory(task.id, user),
             files={file.path: directories.file(task.id, file) for file in task.files.values()},
         )
-        return plan_sandbox(task, place, confined=self._confined)
+        return plan_sandbox(task, task_directories, confined=self._confined)
 
     def remove(self, task_id: str, cgroups: tuple[str, ...]) -> None:
         """Remove all files of a task that has ended."""
@@ -208,7 +208,7 @@ class Preparer:
         self._directories.remove(task_id)
 
     def _environment(
-        self, task: TaskContext, image: Image, user: User, places: Mapping[str, str]
+        self, task: TaskContext, image: Image, user: User, file_variables: Mapping[str, str]
     ) -> dict[str, str]:
         env = {name: os.environ[name] for name in INHERITED if name in os.environ}
         env.setdefault("PATH", os.defpath)
@@ -216,7 +216,7 @@ class Preparer:
         return (
             env
             | dict(image.env)
-            | dict(places)
+            | dict(file_variables)
             | dict(task.env)
             | {TASK_TOKEN_VARIABLE: os.urandom(8).hex()}
         )
@@ -228,8 +228,10 @@ def with_import_path(task: TaskContext) -> TaskContext:
     The interpreter's own directories are left out. It finds them anyway, and they would break
     another Python version that the task starts.
     """
-    own = (sysconfig.get_path("stdlib"), *site.getsitepackages())
-    paths = [os.path.abspath(path) for path in sys.path if not str(path).startswith(own)]
+    interpreter_paths = (sysconfig.get_path("stdlib"), *site.getsitepackages())
+    paths = [
+        os.path.abspath(path) for path in sys.path if not str(path).startswith(interpreter_paths)
+    ]
     joined = os.pathsep.join(filter(None, (task.env.get("PYTHONPATH"), *paths)))
     return attrs.evolve(task, env={**task.env, "PYTHONPATH": joined})
 
@@ -245,5 +247,5 @@ def fallback_rlimits(wanted: ResourceRequirements) -> tuple[tuple[int, int, int]
     """Return limits without control groups: memory per process, processes per user."""
     pids = wanted.limits.pids
     memory = wanted.limits.memory_bytes if sys.platform == "linux" else 0
-    found = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))
-    return tuple(limit for limit in found if limit[1])
+    limits = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))
+    return tuple(limit for limit in limits if limit[1])

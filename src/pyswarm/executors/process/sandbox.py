@@ -64,10 +64,10 @@ class SandboxError(Exception):
     """The sandbox cannot provide what the task's spec requires."""
 
 
-def check_call(what: str, result: int) -> None:
+def check_call(operation: str, result: int) -> None:
     if result != 0:
         number = ctypes.get_errno()
-        raise OSError(number, f"{what}: {os.strerror(number).lower()}")
+        raise OSError(number, f"{operation}: {os.strerror(number).lower()}")
 
 
 def mount(source: str, target: str, kind: str, flags: int, data: str = "") -> None:
@@ -182,11 +182,11 @@ class _Tree:
         )
 
 
-def enter(text: str, given: "list[int]") -> None:
+def enter(text: str, mount_fds: "list[int]") -> None:
     """Apply the plan to this process."""
     plan = json.loads(text)
     if not is_landlock_only(plan):
-        enter_namespaces(plan, given)
+        enter_namespaces(plan, mount_fds)
     if plan.get("isolation") == "landlock":
         deny(plan["hide"], plan["keep"])
     elif plan.get("isolation") and not plan["may_trace"] and not has_user_namespace(plan):
@@ -213,13 +213,13 @@ def enter_user_namespace() -> None:
         set_sysctl(f"/proc/self/{name}", value)
 
 
-def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
+def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
     if "user" in plan:
-        check_call("setns", libc.setns(given[plan["user"]], CLONE_NEWUSER))
+        check_call("setns", libc.setns(mount_fds[plan["user"]], CLONE_NEWUSER))
     elif has_user_namespace(plan):
         enter_user_namespace()
     if plan["network"] >= 0:
-        check_call("setns", libc.setns(given[plan["network"]], CLONE_NEWNET))
+        check_call("setns", libc.setns(mount_fds[plan["network"]], CLONE_NEWNET))
     flags = CLONE_NEWNS
     flags |= CLONE_NEWUTS if plan["hostname"] else 0
     flags |= CLONE_NEWIPC if plan["ipc"] else 0
@@ -236,7 +236,7 @@ def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
         set_sysctl("/proc/sys/" + name.replace(".", "/"), value)
     tree = _Tree(plan["staging"])
     sources = [
-        following[number] if number in following else open_source(one, given)
+        following[number] if number in following else open_source(one, mount_fds)
         for number, one in enumerate(plan["mounts"])
     ]
     if plan["read_only"]:
@@ -264,13 +264,13 @@ def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
 def hide(plan: "dict[str, Any]") -> "dict[str, int]":
     """Cover the hidden paths, and mount the kept ones again. Return the devices of the directories
     that now cover others, by path. They are still writable."""
-    kept = {path: save_mount(path) for path in plan["keep"] if os.path.lexists(path)}
+    saved = {path: save_mount(path) for path in plan["keep"] if os.path.lexists(path)}
     covers: dict[str, int] = {}
     files = []
-    for path in sorted({*plan["hide"], *kept}):  # a directory comes before its entries
+    for path in sorted({*plan["hide"], *saved}):  # a directory comes before its entries
         try:
-            if path in kept:
-                restore_mount(path, kept[path])
+            if path in saved:
+                restore_mount(path, saved[path])
             elif os.path.isdir(path):
                 info = os.stat(path)
                 owner = f",uid={info.st_uid},gid={info.st_gid}" if os.geteuid() == 0 else ""
@@ -295,18 +295,18 @@ def save_mount(path: str) -> "int | str":
     return os.readlink(path) if os.path.islink(path) else clone(path)
 
 
-def restore_mount(path: str, kept: "int | str") -> None:
+def restore_mount(path: str, saved: "int | str") -> None:
     """Put what :func:`save_mount` has returned at its path again."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    if isinstance(kept, str):
-        os.symlink(kept, path)
+    if isinstance(saved, str):
+        os.symlink(saved, path)
         return
-    if stat.S_ISDIR(os.fstat(kept).st_mode):
+    if stat.S_ISDIR(os.fstat(saved).st_mode):
         os.makedirs(path, exist_ok=True)
     elif not os.path.exists(path):
         os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o600))
-    attach(kept, path)
-    os.close(kept)
+    attach(saved, path)
+    os.close(saved)
 
 
 def attach(source: int, path: str) -> None:
@@ -342,17 +342,17 @@ def set_sysctl(path: str, value: str) -> None:
         with open(path, "w") as file:
             file.write(value)
     except OSError as error:
-        why = os.strerror(error.errno or 0).lower()
-        raise OSError(error.errno, f"write {path}: {why}") from None
+        reason = os.strerror(error.errno or 0).lower()
+        raise OSError(error.errno, f"write {path}: {reason}") from None
 
 
-def open_source(planned: "dict[str, object]", given: "list[int]") -> int:
+def open_source(planned: "dict[str, object]", mount_fds: "list[int]") -> int:
     """Open the sources of all mounts before any of them is covered or made read-only."""
     if planned["kind"] == "tmpfs":
         return -1
     number = planned["given"]
     if isinstance(number, int) and number >= 0:
-        return given[number]
+        return mount_fds[number]
     return clone(str(planned["source"]), str(planned["subpath"]), flat=bool(planned["flat"]))
 
 
@@ -380,14 +380,14 @@ def clone_following(source: str, *, flat: bool, is_shared: bool) -> int:
             tag = "shared:" if is_shared else "master:"
             point, propagates = mount_point, any(flag.startswith(tag) for flag in tags)
     if not propagates:
-        what = "it is not a shared mount" if is_shared else "it is not a shared or slave mount"
-        raise SandboxError(f"path {source} is mounted on {point} but {what}")
+        message = "it is not a shared mount" if is_shared else "it is not a shared or slave mount"
+        raise SandboxError(f"path {source} is mounted on {point} but {message}")
     return clone(source, flat=flat)
 
 
 def mount_points() -> "list[tuple[str, list[str]]]":
     """Return the mount points, oldest first, with their propagation."""
-    found = []
+    points = []
     with open("/proc/self/mountinfo", "rb") as file:
         for line in file:
             fields = [os.fsdecode(field) for field in line.split()]
@@ -399,37 +399,37 @@ def mount_points() -> "list[tuple[str, list[str]]]":
                 ("\\134", "\\"),
             ):
                 point = point.replace(code, character)
-            found.append((point, fields[6 : fields.index("-")]))
-    return found
+            points.append((point, fields[6 : fields.index("-")]))
+    return points
 
 
 def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
     """Return a copy of the mount at a path, as a descriptor."""
     try:
-        places = [os.open(source, os.O_PATH | os.O_CLOEXEC)]
+        path_fds = [os.open(source, os.O_PATH | os.O_CLOEXEC)]
     except OSError as error:
-        why = os.strerror(error.errno or 0).lower()
-        raise OSError(error.errno, f"mount {source}: {why}") from None
+        reason = os.strerror(error.errno or 0).lower()
+        raise OSError(error.errno, f"mount {source}: {reason}") from None
     try:
         if subpath:
-            places.append(open_beneath(places[0], subpath))
+            path_fds.append(open_beneath(path_fds[0], subpath))
         flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | os.O_CLOEXEC | (0 if flat else AT_RECURSIVE)
-        found: int = libc.syscall(SYS_OPEN_TREE, places[-1], b"", flags)
+        descriptor: int = libc.syscall(SYS_OPEN_TREE, path_fds[-1], b"", flags)
     finally:
-        for mount_point in places:
+        for mount_point in path_fds:
             os.close(mount_point)
-    check_call(f"mount {source}", min(found, 0))
-    return found
+    check_call(f"mount {source}", min(descriptor, 0))
+    return descriptor
 
 
 def open_beneath(top: int, path: str) -> int:
     """Open a path below a directory; symbolic links cannot lead out of it."""
     resolve = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS
-    how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, resolve)
+    open_how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, resolve)
     name = os.fsencode(path.lstrip("/") or ".")
-    found: int = libc.syscall(SYS_OPENAT2, top, name, how, len(how))
-    check_call(f"mount {path}", min(found, 0))
-    return found
+    descriptor: int = libc.syscall(SYS_OPENAT2, top, name, open_how, len(open_how))
+    check_call(f"mount {path}", min(descriptor, 0))
+    return descriptor
 
 
 def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:

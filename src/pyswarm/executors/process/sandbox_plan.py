@@ -93,17 +93,19 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     if not confined:
         # An ordinary user has no capabilities to drop, so only their names are checked.
         capability_numbers(container.capability_drop)
-        joined = (
+        unprivileged_plan = (
             _plan_unprivileged(_plan_etc_files(task, directories), directories)
             if task.attach is not None
             else ""
         )
-        return SandboxPlan(joined, _host_paths(mounts, directories), names)
+        return SandboxPlan(unprivileged_plan, _host_paths(mounts, directories), names)
     drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
-    own = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
+    namespaced = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
     sysctls = {
-        name: value for name, value in container.sysctls.items() if _check_namespaced(name, own)
+        name: value
+        for name, value in container.sysctls.items()
+        if _check_namespaced(name, namespaced)
     }
     mounts += _plan_etc_files(task, directories)
     files = sorted((target, str(path)) for target, path in directories.files.items())
@@ -113,10 +115,10 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     env = {
         f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
     }
-    asked: tuple[object, ...] = (
+    requirements: tuple[object, ...] = (
         *(mounts, container.hostname, container.read_only, sysctls, drop, has_network),
     )
-    if not any(asked):
+    if not any(requirements):
         return SandboxPlan()
     staging = directories.directory / "stage"
     make_directory(staging)
@@ -195,24 +197,24 @@ def _mount(
     task: TaskContext, directories: TaskDirectories, number: int, mount: Mount
 ) -> PlannedMount:
     """Plan one mount of a service, and create its volume."""
-    if what := _placement_error(mount) or _validation_error(mount):
-        raise TaskRejected(what)
+    if message := _placement_error(mount) or _validation_error(mount):
+        raise TaskRejected(message)
     target = os.path.normpath(mount.target)
     mount = attrs.evolve(mount, source=native_path(mount.source))
-    made = _bind(mount.source, "/" + target.lstrip("/"), read_only=mount.read_only)
+    planned = _bind(mount.source, "/" + target.lstrip("/"), read_only=mount.read_only)
     match mount.type:
         case MountType.VOLUME:
             name = mount.source or anonymous_name(task.id, number)
             volume = directories.volumes.ensure(name, mount.volume)
             subpath = mount.volume.subpath if mount.volume is not None else ""
-            made |= {"source": volume.path, "subpath": subpath, "volume": name}
+            planned |= {"source": volume.path, "subpath": subpath, "volume": name}
         case MountType.BIND:
-            made |= _bind_options(mount)
+            planned |= _bind_options(mount)
         case MountType.TMPFS:
-            made |= {"kind": "tmpfs", "options": _tmpfs(mount)}
+            planned |= {"kind": "tmpfs", "options": _tmpfs(mount)}
         case _:
             raise AssertionError(f"mounts of type {mount.type} are not supported")
-    return made
+    return planned
 
 
 def _placement_error(mount: Mount) -> str:
@@ -286,8 +288,8 @@ def _tmpfs(mount: Mount) -> str:
     return ",".join(parts + ([f"size={options.size_bytes}"] if options.size_bytes else []))
 
 
-def _check_namespaced(name: str, own: tuple[str, ...]) -> bool:
-    if not name.startswith(own):
+def _check_namespaced(name: str, namespaced: tuple[str, ...]) -> bool:
+    if not name.startswith(namespaced):
         raise TaskRejected(
             f"sysctl {name} is not in a namespace of its own, so it would change the whole host"
         )
@@ -300,25 +302,25 @@ def _check_namespaced(name: str, own: tuple[str, ...]) -> bool:
 def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[PlannedMount]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
     network: it finds others by these files (:mod:`pyswarm.dataplane.hosts_files`)."""
-    container, found = task.container, []
+    container, planned = task.container, []
     dns = container.dns
     server, _, port = task.env.get("PYSWARM_DNS", "").rpartition(":")
-    own = server if port == "53" else ""  # such a file cannot name another port
-    followed = task.env.get("PYSWARM_HOSTS", "")
-    lacks_hostname = container.hostname and os.path.basename(followed) != task.id
-    if followed and not (own and lacks_hostname):
-        found.append(_bind(followed, "/etc/hosts", read_only=True))  # other tasks share it
+    dns_server = server if port == "53" else ""  # such a file cannot name another port
+    shared_hosts = task.env.get("PYSWARM_HOSTS", "")
+    lacks_hostname = container.hostname and os.path.basename(shared_hosts) != task.id
+    if shared_hosts and not (dns_server and lacks_hostname):
+        planned.append(_bind(shared_hosts, "/etc/hosts", read_only=True))  # other tasks share it
     elif container.hosts or container.hostname:
         path = directories.directory / "hosts"
         path.write_text(hosts_file(task), encoding="utf-8")
         path.chmod(0o644)
-        found.append(_bind(str(path), "/etc/hosts"))
-    if own or (dns is not None and (dns.nameservers or dns.search or dns.options)):
+        planned.append(_bind(str(path), "/etc/hosts"))
+    if dns_server or (dns is not None and (dns.nameservers or dns.search or dns.options)):
         path = directories.directory / "resolv.conf"
-        path.write_text(resolver_file(container, own), encoding="utf-8")
+        path.write_text(resolver_file(container, dns_server), encoding="utf-8")
         path.chmod(0o644)
-        found.append(_bind(str(path), "/etc/resolv.conf"))
-    return found
+        planned.append(_bind(str(path), "/etc/resolv.conf"))
+    return planned
 
 
 def resolver_file(container: ContainerSpec, server: str = "") -> str:
@@ -334,8 +336,8 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
                 raise TaskRejected(f"invalid DNS option: {word!r}")
     servers = [server] if server else dns.nameservers or [address for address, _ in host.servers]
     lines = [f"nameserver {server}" for server in servers]
-    first = ("ndots:0",) if server and not any("ndots:" in option for option in dns.options) else ()
-    search, options = dns.search or host.search, (*(dns.options or host.options), *first)
+    ndots = ("ndots:0",) if server and not any("ndots:" in option for option in dns.options) else ()
+    search, options = dns.search or host.search, (*(dns.options or host.options), *ndots)
     for key, words in (("search", search), ("options", options)):
         if words:
             lines.append(f"{key} {' '.join(words)}")

@@ -182,16 +182,16 @@ class SupervisedTask:
         cls,
         launch: Launch,
         launcher: Launcher,
-        given: Sequence[int] = (),
+        mount_fds: Sequence[int] = (),
         on_end: Callable[[], object] = lambda: None,
     ) -> SupervisedTask:
         """Start a supervisor. :meth:`wait_started` reports the outcome.
 
-        ``given`` are the descriptors of the plan's mounts. ``on_end`` is called when no process of
-        the task is left.
+        ``mount_fds`` are the descriptors of the plan's mounts. ``on_end`` is called when no process
+        of the task is left.
         """
         with exhaustion_is_temporary():
-            zygote, pid, line = await launcher.start(launch.frame(), given)
+            zygote, pid, line = await launcher.start(launch.frame(), mount_fds)
         return cls(launch, launcher, zygote, pid, line, on_end)
 
     @classmethod
@@ -408,14 +408,14 @@ def start_error(
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
-    why = describe_step_error(step, number, program, directory, detail)
-    return TaskFailed(f"starting container failed: {why}", exit_code=code)
+    reason = describe_step_error(step, number, program, directory, detail)
+    return TaskFailed(f"starting container failed: {reason}", exit_code=code)
 
 
 def probe_output_text(code: int, output: str, program: str, directory: str) -> str:
     """Return what a health check printed, or why it could not start."""
-    if code == NOT_FOUND and (found := UNSTARTED.fullmatch(output)):
-        return describe_step_error(found[1], int(found[2]), program, directory, found[3])
+    if code == NOT_FOUND and (match := UNSTARTED.fullmatch(output)):
+        return describe_step_error(match[1], int(match[2]), program, directory, match[3])
     return output
 
 
@@ -425,33 +425,33 @@ def _command_error(report: str, start: CommandSpec) -> CommandFailed:
     step, text, *rest = report.split()
     number = int(text)
     if step == "chdir":
-        what = os.strerror(number).lower()
+        error_text = os.strerror(number).lower()
         return command_error(
-            f'chdir to cwd ("{start.directory}") set in config.json failed: {what}', number
+            f'chdir to cwd ("{start.directory}") set in config.json failed: {error_text}', number
         )
-    why = describe_step_error(step, number, start.argv[0], start.directory, " ".join(rest))
-    return command_error(why, number if step == "exec" else 0)
+    reason = describe_step_error(step, number, start.argv[0], start.directory, " ".join(rest))
+    return command_error(reason, number if step == "exec" else 0)
 
 
 def describe_step_error(step: str, number: int, program: str, directory: str, detail: str) -> str:
     """Describe the error of a step in the supervisor's child."""
     match step, number:
         case "exec", errno.ENOENT if "/" in program:
-            why = f'exec: "{program}": stat {program}: no such file or directory'
+            reason = f'exec: "{program}": stat {program}: no such file or directory'
         case "exec", errno.ENOENT:
-            why = f'exec: "{program}": executable file not found in $PATH'
+            reason = f'exec: "{program}": executable file not found in $PATH'
         case "exec", errno.EACCES:
-            why = f'exec: "{program}": permission denied'
+            reason = f'exec: "{program}": permission denied'
         case "exec", errno.ENOEXEC:
-            why = f'exec: "{program}": exec format error'
+            reason = f'exec: "{program}": exec format error'
         case "exec", _:
-            why = f'exec: "{program}": {os.strerror(number).lower()}'
+            reason = f'exec: "{program}": {os.strerror(number).lower()}'
         case "chdir", _:
-            why = f'chdir to "{directory}": {os.strerror(number).lower()}'
+            reason = f'chdir to "{directory}": {os.strerror(number).lower()}'
         case "sandbox", _ if detail:
-            why = detail
+            reason = detail
         case "limits", 0:
-            why = f"limits: {detail}"
+            reason = f"limits: {detail}"
         case _:
-            why = f"{step}: {os.strerror(number).lower() if number else 'invalid value'}"
-    return why
+            reason = f"{step}: {os.strerror(number).lower() if number else 'invalid value'}"
+    return reason

@@ -78,9 +78,11 @@ def prctl(option: int, value: int) -> None:
 class Supervisor:
     """One task from start to end."""
 
-    def __init__(self, fields: "list[str]", sandbox: "dict[str, Any]", given: "list[int]") -> None:
+    def __init__(
+        self, fields: "list[str]", sandbox: "dict[str, Any]", mount_fds: "list[int]"
+    ) -> None:
         self.sandbox = sandbox
-        self.given = given
+        self.given = mount_fds
         take = iter(fields)
         self.secrets_dir: str = next(take)
         log = next(take), int(next(take)), int(next(take))
@@ -181,19 +183,19 @@ class Supervisor:
 
     def execute(self, number: str) -> None:
         """Run a program beside the task, with the received descriptors."""
-        own = self.received[:COMMAND_DESCRIPTORS]
+        descriptors = self.received[:COMMAND_DESCRIPTORS]
         del self.received[:COMMAND_DESCRIPTORS]
         try:
             # Fewer than four arrive if this process has reached its limit of open files.
-            pid = os.fork() if len(own) == COMMAND_DESCRIPTORS else -1
+            pid = os.fork() if len(descriptors) == COMMAND_DESCRIPTORS else -1
         except OSError:
             pid = -1
         if pid == 0:
             try:
-                self.become_command(*own)
+                self.become_command(*descriptors)
             finally:
                 os._exit(CANNOT_RUN)
-        for fd in own:
+        for fd in descriptors:
             os.close(fd)
         if pid < 0:
             self.send(f"executed {number} {CANNOT_RUN}")
@@ -201,7 +203,7 @@ class Supervisor:
         self.executions[pid] = number
         self.send(f"executing {number} {pid}")
 
-    def become_command(self, request: int, given: int, out: int, err: int) -> None:
+    def become_command(self, request: int, stdin_fd: int, out: int, err: int) -> None:
         """Become a command beside the task, in the child; never returns.
 
         The frame holds directory, uid, gid and groups, number of arguments, the arguments, and the
@@ -213,7 +215,7 @@ class Supervisor:
         self.groups = parse_numbers(next(take))
         argv = [next(take) for _ in range(int(next(take)))]
         self.env = dict(x.split("=", 1) for x in take)
-        self.become_task(argv, out, err, request, self.join, given)
+        self.become_task(argv, out, err, request, self.join, stdin_fd)
 
     def become_task(
         self,
@@ -222,9 +224,9 @@ class Supervisor:
         err: int,
         bad: int,
         confine: "Callable[[], None]",
-        given: int = -1,
+        stdin_fd: int = -1,
     ) -> None:
-        """Become the task, in the child. ``given`` is its standard input, or -1."""
+        """Become the task, in the child. ``stdin_fd`` is its standard input, or -1."""
         step = "setup"
         try:
             # A group of its own: a task that signals its group does not hit its supervisor.
@@ -233,7 +235,7 @@ class Supervisor:
                 err = out
             else:
                 os.setpgid(0, 0)
-                os.dup2(given if given >= 0 else os.open(os.devnull, os.O_RDONLY), 0)
+                os.dup2(stdin_fd if stdin_fd >= 0 else os.open(os.devnull, os.O_RDONLY), 0)
             os.dup2(out, 1)
             os.dup2(err, 2)
             self.chown_pipes()
@@ -580,13 +582,13 @@ def find_program(name: str, path: str) -> str:
 
 def children() -> "list[int]":
     """Return the direct children of this process."""
-    own = os.getpid()
+    own_pid = os.getpid()
     try:
-        with open(f"/proc/{own}/task/{own}/children") as file:
+        with open(f"/proc/{own_pid}/task/{own_pid}/children") as file:
             return [int(pid) for pid in file.read().split()]
     except OSError:
         pass
-    found = []
+    pids = []
     for name in os.listdir("/proc"):
         if name.isdigit():
             try:
@@ -594,9 +596,9 @@ def children() -> "list[int]":
                     parent = int(file.read().rpartition(")")[2].split()[1])
             except (OSError, IndexError, ValueError):
                 continue
-            if parent == own:
-                found.append(int(name))
-    return found
+            if parent == own_pid:
+                pids.append(int(name))
+    return pids
 
 
 def read_exactly(size: int, fd: int) -> bytes:
@@ -615,10 +617,10 @@ def read_frame(fd: int) -> "list[str]":
     return read_exactly(size, fd).decode("utf-8", "surrogateescape").split("\0")
 
 
-def main(parent: int, sandbox: "dict[str, Any]", given: "list[int]") -> None:
+def main(parent: int, sandbox: "dict[str, Any]", mount_fds: "list[int]") -> None:
     """Run one supervisor in a process of its own; never returns.
 
-    ``given`` are descriptors of mounts, for the sandbox.
+    ``mount_fds`` are descriptors of mounts, for the sandbox.
     """
     os.setsid()
     prctl(PR_SET_CHILD_SUBREAPER, 1)
@@ -631,7 +633,7 @@ def main(parent: int, sandbox: "dict[str, Any]", given: "list[int]") -> None:
     signal.set_wakeup_fd(wake_w)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     while True:
-        supervisor = Supervisor(read_frame(CONTROL), sandbox, given)
+        supervisor = Supervisor(read_frame(CONTROL), sandbox, mount_fds)
         try:
             supervisor.run(wake_r)
         finally:
@@ -639,4 +641,4 @@ def main(parent: int, sandbox: "dict[str, Any]", given: "list[int]") -> None:
             supervisor.remove_cgroups()
         if not supervisor.wait_for_next():
             os._exit(0)
-        given = []
+        mount_fds = []

@@ -74,10 +74,10 @@ class Survivors:
     lost: list[str] = attrs.field(factory=list)
 
 
-def make_survivable(task: ProcessTask, directory: Path, kept: tuple[str, ...]) -> Launch:
+def make_survivable(task: ProcessTask, directory: Path, needed: tuple[str, ...]) -> Launch:
     """Create a task's live directory, and return the launch of a supervisor that outlives its
-    node. ``kept`` are the temporary directories that the task needs."""
-    launch = attrs.evolve(task.launch, live_dir=str(directory), kept=kept)
+    node. ``needed`` are the temporary directories that the task needs."""
+    launch = attrs.evolve(task.launch, live_dir=str(directory), kept=needed)
     remove_tree(directory)
     make_directory(directory, 0o700)
     summary = {
@@ -107,29 +107,29 @@ def make_survivable(task: ProcessTask, directory: Path, kept: tuple[str, ...]) -
 
 def find_survivors(directories: Mapping[str, Path]) -> Survivors:
     """Examine the live directories, given by task id, and kill what is left of lost tasks."""
-    found, deadline = Survivors(), time.monotonic() + GREETING_TIMEOUT_S
+    survivors, deadline = Survivors(), time.monotonic() + GREETING_TIMEOUT_S
     # All are connected first, so that their supervisors answer concurrently.
     connections = {task_id: _connect(path) for task_id, path in directories.items()}
     for task_id, path in directories.items():
         if greeting := _read_greeting(connection := connections[task_id], deadline):
-            found.running.append(_running_task(connection, greeting))
+            survivors.running.append(_running_task(connection, greeting))
             continue
         connection.close()
         if not (path / SOCKET).exists():
             remove_tree(path)
-            found.unstarted.append(task_id)
+            survivors.unstarted.append(task_id)
             continue
         try:
             summary = json.loads((path / SUMMARY).read_bytes())
         except (FileNotFoundError, ValueError):  # the host lost power
-            found.lost.append(task_id)
+            survivors.lost.append(task_id)
             continue
         if (path / OUTCOME).exists() and (outcome := (path / OUTCOME).read_bytes()):
-            found.ended.append((_ended_task(task_id, summary), outcome))
+            survivors.ended.append((_ended_task(task_id, summary), outcome))
         else:
             kill_rest(NO_SESSION, f"{TASK_TOKEN_VARIABLE}={summary['mark']}")
-            found.lost.append(task_id)
-    return found
+            survivors.lost.append(task_id)
+    return survivors
 
 
 def _connect(directory: Path) -> socket.socket:

@@ -80,8 +80,10 @@ def _clone_mount(use: VolumeMount) -> int:
         return sandbox.clone(use.path, use.subpath)
     except OSError as error:
         where = f"cannot access path {use.subpath} in volume {use.name}"
-        why = "the path leads outside the volume" if error.errno == errno.EXDEV else _reason(error)
-        raise TaskFailed(f"starting container failed: {where}: {why}") from None
+        reason = (
+            "the path leads outside the volume" if error.errno == errno.EXDEV else _reason(error)
+        )
+        raise TaskFailed(f"starting container failed: {where}: {reason}") from None
 
 
 class MountLease:
@@ -148,13 +150,13 @@ def mount(use: VolumeMount) -> None:
 
 def _mount_calls(device: str, path: str, kind: str, flags: int, data: str) -> None:
     """Make the calls that create one mount, as Docker does."""
-    own = flags & ~PROPAGATIONS
+    mount_flags = flags & ~PROPAGATIONS
     if data or not (flags & MS_REMOUNT or device in ("", "none")):
-        _mount_call(device, path, kind, own, data)
+        _mount_call(device, path, kind, mount_flags, data)
     if flags & PROPAGATIONS:
         _mount_call("", path, "", flags & (PROPAGATIONS | MS_REC | MS_SILENT), "", "remount")
-    if own & MS_BIND and own & MS_RDONLY:
-        _mount_call("", path, "", own | MS_REMOUNT, "", "remount-ro")
+    if mount_flags & MS_BIND and mount_flags & MS_RDONLY:
+        _mount_call("", path, "", mount_flags | MS_REMOUNT, "", "remount-ro")
 
 
 def _mount_call(
@@ -192,12 +194,12 @@ def address_of(name: str) -> str:
     except ValueError:
         pass
     try:
-        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        infos = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
-        what = f"lookup {name}: no such host"
-        raise TaskFailed(f"error resolving passed in network volume address: {what}") from None
-    found.sort(key=lambda info: info[0] != socket.AF_INET)
-    return str(found[0][4][0])
+        message = f"lookup {name}: no such host"
+        raise TaskFailed(f"error resolving passed in network volume address: {message}") from None
+    infos.sort(key=lambda info: info[0] != socket.AF_INET)
+    return str(infos[0][4][0])
 
 
 def _reason(error: OSError) -> str:

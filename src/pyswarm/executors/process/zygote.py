@@ -61,7 +61,7 @@ class Zygote:
                 answer = self.end(command, int(words[0]))
             self.connection.send(answer.encode())
 
-    def start(self, own: int, given: "list[int]") -> str:
+    def start(self, connection_fd: int, mount_fds: "list[int]") -> str:
         """Fork a supervisor with this socket, and mounts for its task."""
         parent = os.getpid()
         try:
@@ -70,9 +70,9 @@ class Zygote:
             return f"error {error.errno or 0}"
         if pid == 0:
             try:
-                os.dup2(own, self.connection.detach())
-                os.close(own)
-                self.supervisor["main"](parent, self.sandbox, given)
+                os.dup2(connection_fd, self.connection.detach())
+                os.close(connection_fd)
+                self.supervisor["main"](parent, self.sandbox, mount_fds)
             finally:
                 os._exit(1)
         self.supervisors[pid] = None

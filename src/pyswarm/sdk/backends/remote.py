@@ -113,9 +113,9 @@ class RemoteBackend(ForwardingBackend):
         )
         if state is not None:
             _refresh(target, wire.decode(state))
-        found = wire.decode(value)
-        is_list = isinstance(found, list) and all(isinstance(obj, Handle) for obj in found)
-        return Handles(found) if is_list else found
+        result = wire.decode(value)
+        is_list = isinstance(result, list) and all(isinstance(obj, Handle) for obj in result)
+        return Handles(result) if is_list else result
 
     def open(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -128,8 +128,14 @@ class RemoteBackend(ForwardingBackend):
         self, operation: Operation, target: Target, bound: inspect.BoundArguments
     ) -> tuple[Any, ...]:
         encode = self.wire.encode
-        own = encode(target) if has_state(type(target)) else None
-        return target._target, operation.name, own, encode([*bound.args[1:]]), encode(bound.kwargs)
+        state = encode(target) if has_state(type(target)) else None
+        return (
+            target._target,
+            operation.name,
+            state,
+            encode([*bound.args[1:]]),
+            encode(bound.kwargs),
+        )
 
 
 def forget_leadership(connection: Connection) -> None:

@@ -53,8 +53,8 @@ class Refusal(NamedTuple):
 Unsupported = Mapping[Feature, Refusal | None]
 
 
-def _not_on_docker(what: str, hint: str) -> Refusal:
-    return Refusal(f"{what} is not supported on a Docker swarm", hint)
+def _not_on_docker(feature: str, hint: str) -> Refusal:
+    return Refusal(f"{feature} is not supported on a Docker swarm", hint)
 
 
 _NEEDS_A_NODE = "this needs a pyswarm node: use Cluster.init or Cluster.join"

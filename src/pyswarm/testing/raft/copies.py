@@ -39,14 +39,14 @@ class OldCopies:
         members = settled_members(hosts)
         if self.returned is not None or members is None:
             return None
-        found = [
+        candidates = [
             (host, copy)
             for host in members
             for copy in self._copies.get(host.id, ())
             if copy.hard_state.starts.own < host.disk.hard_state.starts.own
             and knows_start(members, host)
         ]
-        return rng.choice(found) if found else None
+        return rng.choice(candidates) if candidates else None
 
     def put_back(self, host: RaftHost, copy: StoredLog, now: int) -> None:
         """Replace the disk of ``host`` by a copy, and suspend other faults for a while."""

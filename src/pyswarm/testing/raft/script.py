@@ -425,7 +425,7 @@ def render(text: str, script: Script | None = None) -> str:
     out: list[str] = []
     lines = enumerate(text.splitlines(), 1)
     pending = False
-    for place, line in lines:
+    for line_number, line in lines:
         if line.strip() == SEPARATOR:
             for _ in iter(lambda: next(lines, (0, ""))[1].strip(), ""):
                 pass  # The old output, up to the blank line.
@@ -436,7 +436,7 @@ def render(text: str, script: Script | None = None) -> str:
                 try:
                     script.run(line)
                 except (ScriptError, AssertionError) as error:
-                    raise ScriptError(f"{place}: {error}") from None
+                    raise ScriptError(f"{line_number}: {error}") from None
                 pending = True
             continue
         if pending:
@@ -472,8 +472,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"{names[0]}:{error}", file=sys.stderr)
         return 2
     except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "is not valid UTF-8"
-        print(f"{names[0]}: {why}", file=sys.stderr)
+        reason = error.strerror if isinstance(error, OSError) else "is not valid UTF-8"
+        print(f"{names[0]}: {reason}", file=sys.stderr)
         return 2
     print(final(script), end="")
     return 0

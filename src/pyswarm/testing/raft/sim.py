@@ -155,8 +155,8 @@ class Simulation(RaftWorld):
 
     def fault_old_copy(self) -> None:
         """Start a host from an older copy of its disk, while all others can be reached."""
-        if found := self.copies.draw(list(self.hosts.values()), self.rng):
-            host, copy = found
+        if drawn := self.copies.draw(list(self.hosts.values()), self.rng):
+            host, copy = drawn
             self.note("old-copy", host.id, copy.hard_state.starts.own)
             self.network.heal()
             self.make_room()

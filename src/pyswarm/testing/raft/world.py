@@ -96,10 +96,10 @@ class RaftWorld:
         self.sequence += 1
         heapq.heappush(self.events, (self.now + delay, self.sequence, action))
 
-    def note(self, what: str, *details: object) -> None:
+    def note(self, event: str, *details: object) -> None:
         """Count an event, and add it to the history's digest."""
-        self.stats[what] = self.stats.get(what, 0) + 1
-        self.trace.update(f"{self.now} {what} {details}\n".encode())
+        self.stats[event] = self.stats.get(event, 0) + 1
+        self.trace.update(f"{self.now} {event} {details}\n".encode())
 
     def run_until(self, end: int) -> None:
         """Run all events until ``end``."""

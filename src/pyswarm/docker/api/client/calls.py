@@ -61,8 +61,8 @@ def call_for(request: Any, mirror: Mirror) -> Call:
     and ``OutOfSequence`` if the object is known to have changed."""
     make = _CALLS.get(type(request))
     if make is None:
-        what, hint = _UNSUPPORTED.get(type(request), (f"take {type(request).__name__}", ""))
-        raise Unimplemented(f"a Docker swarm cannot {what}", hint=hint)
+        action, hint = _UNSUPPORTED.get(type(request), (f"take {type(request).__name__}", ""))
+        raise Unimplemented(f"a Docker swarm cannot {action}", hint=hint)
     return make(request, mirror)
 
 

@@ -100,48 +100,48 @@ class Mirror:
             self.give_up(asked)
 
     def _apply_answers(
-        self, answers: Mapping[SwarmPart, Sequence[Json]], now: float, asked: int
+        self, answers: Mapping[SwarmPart, Sequence[Json]], now: float, query_number: int
     ) -> Commit | None:
         draft: Draft = {kind: {} for kind in ALL_KINDS}
         for kind in ALL_KINDS:  # tasks last: they are read with their services
             for part, items in answers.items():
                 if part.kind == kind:
-                    self._apply_answer(part, items, asked, draft)
+                    self._apply_answer(part, items, query_number, draft)
         self._refresh_service_tasks(draft)
-        changes = {kind: self._changes(kind, found) for kind, found in draft.items()}
+        changes = {kind: self._changes(kind, objects) for kind, objects in draft.items()}
         if not any(changes.values()):
             return None
         seen = [
             change.new.version
-            for found in changes.values()
-            for change in found.values()
+            for of_kind in changes.values()
+            for change in of_kind.values()
             if change.new
         ]
         return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
 
     def _apply_answer(
-        self, part: SwarmPart, items: Sequence[Json], asked: int, draft: Draft
+        self, part: SwarmPart, items: Sequence[Json], query_number: int, draft: Draft
     ) -> None:
         kind, documents = part.kind, self._json[part.kind]
-        found: dict[str, None] = {}
+        returned_ids: dict[str, None] = {}
         for data in items:
             id = data["Id"] if kind == "network" else data["ID"]
-            found[id] = None
-            if self._is_latest(kind, id, asked) and documents.get(id) != data:
+            returned_ids[id] = None
+            if self._is_latest(kind, id, query_number) and documents.get(id) != data:
                 documents[id] = data
                 self._read(kind, id, draft)
-        for id in [id for id in self._known_ids(part) if id not in found]:
-            if not self._is_latest(kind, id, asked):
+        for id in [id for id in self._known_ids(part) if id not in returned_ids]:
+            if not self._is_latest(kind, id, query_number):
                 continue
             documents.pop(id, None)
             self.unread.pop(f"{kind} {id}", None)
             draft[kind][id] = None
 
-    def _is_latest(self, kind: str, id: str, asked: int) -> bool:
+    def _is_latest(self, kind: str, id: str, query_number: int) -> bool:
         """Whether no later query has returned this object already."""
-        if self._latest_query.get((kind, id), 0) > asked:
+        if self._latest_query.get((kind, id), 0) > query_number:
             return False
-        self._latest_query[kind, id] = asked
+        self._latest_query[kind, id] = query_number
         return True
 
     def _known_ids(self, part: SwarmPart) -> Iterable[str]:
@@ -157,13 +157,13 @@ class Mirror:
         all the others."""
         data = self._json[kind][id]
         try:
-            found = self._convert(kind, data, draft)
+            obj = self._convert(kind, data, draft)
         except CONVERSION_ERRORS as problem:
             self.unread[f"{kind} {id}"] = str(problem) or repr(problem)
-            found = None
+            obj = None
         else:
             self.unread.pop(f"{kind} {id}", None)
-        draft[kind][id] = found
+        draft[kind][id] = obj
 
     def _convert(self, kind: str, data: Json, draft: Draft) -> Any:
         if kind not in ("service", "task"):
@@ -212,10 +212,10 @@ class Mirror:
                 if task.id not in draft["task"]:
                     self._read("task", task.id, draft)
 
-    def _changes(self, kind: str, found: Mapping[str, Any]) -> dict[str, Change]:
+    def _changes(self, kind: str, objects: Mapping[str, Any]) -> dict[str, Change]:
         """Return the actual changes of a kind; new objects in order of their creation."""
         changes = {}
-        for id, new in sorted(found.items(), key=_creation_order):
+        for id, new in sorted(objects.items(), key=_creation_order):
             old = self.store.get(kind, id)
             if old is not new and old != new:
                 changes[id] = Change(kind, old, new, CHANGE_REASON)
@@ -223,8 +223,8 @@ class Mirror:
 
 
 def _creation_order(item: tuple[str, Any]) -> tuple[float, str]:
-    id, thing = item
-    return (0.0 if thing is None else thing.created_at, id)
+    id, obj = item
+    return (0.0 if obj is None else obj.created_at, id)
 
 
 KNOWN_MOUNT_TYPES = ("", *(str(kind) for kind in MountType if kind is not MountType.IMAGE))

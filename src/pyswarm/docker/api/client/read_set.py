@@ -63,9 +63,9 @@ class RecordingReader(Reader):
         raise NeedsWholeSwarm
 
     def get(self, kind: str, id: str) -> Any:
-        found = self._store.get(kind, id)
-        self._record(SwarmPart(kind, "id", id) if found is not None else SwarmPart(kind))
-        return found
+        obj = self._store.get(kind, id)
+        self._record(SwarmPart(kind, "id", id) if obj is not None else SwarmPart(kind))
+        return obj
 
     def all(self, kind: str) -> Iterator[Any]:
         self._record(SwarmPart(kind))
@@ -103,6 +103,6 @@ def parts_to_fetch(
     found: dict[SwarmPart, None] = {}
     for part in missing:
         same = [other for other in missing if other.kind == part.kind]
-        whole = SwarmPart(part.kind)
-        found[whole if whole in same or len(same) > PARTS_MAX else part] = None
+        whole_kind = SwarmPart(part.kind)
+        found[whole_kind if whole_kind in same or len(same) > PARTS_MAX else part] = None
     return tuple(found)

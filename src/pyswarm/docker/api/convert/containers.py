@@ -95,9 +95,9 @@ def container_of(data: GoStruct, pids: int) -> ContainerSpec:
     )
 
 
-def show_container(spec: ContainerSpec, given: Collection[str] = ()) -> dict[str, Any]:
-    """Convert a container spec to JSON, without registry credentials. ``given`` names parts that
-    the request had without content."""
+def show_container(spec: ContainerSpec, empty_parts: Collection[str] = ()) -> dict[str, Any]:
+    """Convert a container spec to JSON, without registry credentials. ``empty_parts`` names parts
+    that the request had without content."""
     return {
         **omitempty(
             Image=spec.image,
@@ -116,7 +116,7 @@ def show_container(spec: ContainerSpec, given: Collection[str] = ()) -> dict[str
             TTY=spec.tty,
             OpenStdin=spec.open_stdin,
             ReadOnly=spec.read_only,
-            Mounts=[show_mount(mount, given) for mount in spec.mounts],
+            Mounts=[show_mount(mount, empty_parts) for mount in spec.mounts],
         ),
         **nonnull(
             StopGracePeriod=duration_or_none(spec.stop_grace_period),
@@ -217,13 +217,13 @@ def _privileges_of(data: GoStruct | None) -> Privileges | None:
 def _credentials_of(data: GoStruct | None) -> CredentialSpec | None:
     if data is None:
         return None
-    given = [f'"{key.lower()}"' for key in ("Config", "File", "Registry") if data.text(key)]
+    present = [f'"{key.lower()}"' for key in ("Config", "File", "Registry") if data.text(key)]
     refusal = ""
-    if not given:
+    if not present:
         refusal = 'must either provide "file", "registry", or "config" for credential spec'
-    elif len(given) == 2:
-        refusal = f"cannot specify both {given[0]} and {given[1]} credential specs"
-    elif len(given) == 3:
+    elif len(present) == 2:
+        refusal = f"cannot specify both {present[0]} and {present[1]} credential specs"
+    elif len(present) == 3:
         refusal = 'cannot specify both "config", "file", and "registry" credential specs'
     if refusal:
         raise InvalidArgument(f"invalid CredentialSpec: {refusal}")

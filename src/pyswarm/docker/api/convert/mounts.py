@@ -64,8 +64,8 @@ def empty_driver(data: GoStruct) -> str:
     return f"{EMPTY_DRIVER} {data.text('Target')}"
 
 
-def show_mount(mount: Mount, given: Collection[str] = ()) -> dict[str, Any]:
-    """Convert a mount to JSON; ``given`` is that of its task's spec."""
+def show_mount(mount: Mount, empty_parts: Collection[str] = ()) -> dict[str, Any]:
+    """Convert a mount to JSON; ``empty_parts`` is the field ``given`` of its task's spec."""
     return {
         **omitempty(
             Type=str(mount.type),
@@ -76,7 +76,9 @@ def show_mount(mount: Mount, given: Collection[str] = ()) -> dict[str, Any]:
         ),
         **nonnull(
             BindOptions=_show_bind(mount.bind),
-            VolumeOptions=_show_volume(mount.volume, f"{EMPTY_DRIVER} {mount.target}" in given),
+            VolumeOptions=_show_volume(
+                mount.volume, f"{EMPTY_DRIVER} {mount.target}" in empty_parts
+            ),
             TmpfsOptions=_show_tmpfs(mount.tmpfs),
         ),
     }

@@ -136,7 +136,7 @@ def _options(network: Network) -> dict[str, str]:
 def show_attached_network(network: Network) -> dict[str, Any]:
     """Convert a network to JSON as part of a task's attachment."""
     spec = network.spec
-    shown = {
+    document = {
         **common_fields(network),
         "Spec": {
             **name_and_labels(spec.name, spec.labels),
@@ -156,11 +156,11 @@ def show_attached_network(network: Network) -> dict[str, Any]:
         "DriverState": driver(spec.driver, _options(network)) if network.driver_state else {},
     }
     if network.ipam:
-        shown["IPAMOptions"] = {
+        document["IPAMOptions"] = {
             "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
             "Configs": [ATTACHMENT_RANGE.show(config) for config in network.ipam],
         }
-    return shown
+    return document
 
 
 def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:

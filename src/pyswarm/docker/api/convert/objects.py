@@ -173,7 +173,7 @@ def network_of(data: Json) -> Network:
 def attached_network_of(data: Json) -> Network:
     """Convert a network from a task's attachment, which also has those that no list has."""
     spec, state = data.get("Spec") or {}, data.get("DriverState") or {}
-    wanted, given = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
+    wanted, allocated = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
     raw = spec.get("DriverConfiguration") or {}
     return Network(
         **_common_fields(data),
@@ -190,7 +190,7 @@ def attached_network_of(data: Json) -> Network:
                 (wanted.get("Driver") or {}).get("Name", ""), _ranges_of(wanted.get("Configs"))
             ),
         ),
-        ipam=_ranges_of(given.get("Configs")),
+        ipam=_ranges_of(allocated.get("Configs")),
         driver_state=state.get("Options") or {},
     )
 
@@ -281,7 +281,7 @@ def _spec_versions(service: Service, before: Service | None) -> tuple[int, int]:
 
 
 def _endpoint_of(data: Json) -> Endpoint | None:
-    spec, given = (
+    spec, endpoint = (
         data.get("Spec") or {},
         decode_part(shapes.ENDPOINT_SPEC, {"Ports": data.get("Ports")}),
     )
@@ -290,7 +290,7 @@ def _endpoint_of(data: Json) -> Endpoint | None:
         return None
     return Endpoint(
         spec=endpoint_spec_of(decode_part(shapes.ENDPOINT_SPEC, spec)) or EndpointSpec(),
-        ports=tuple(port_of(port) for port in given.each("Ports")),
+        ports=tuple(port_of(port) for port in endpoint.each("Ports")),
         virtual_ips=tuple(VirtualIP(vip["NetworkID"], vip.get("Addr", "")) for vip in vips),
     )
 

@@ -120,23 +120,23 @@ class GoStruct:
         self._fields = fields
 
     def text(self, key: str) -> str:
-        found: str = self._fields.get(key, "")
-        return found
+        value: str = self._fields.get(key, "")
+        return value
 
     def number(self, key: str) -> Any:
         return self._fields.get(key, 0)
 
     def flag(self, key: str) -> bool:
-        found: bool = self._fields.get(key, False)
-        return found
+        value: bool = self._fields.get(key, False)
+        return value
 
     def data(self, key: str) -> bytes:
-        found: bytes = self._fields.get(key, b"")
-        return found
+        value: bytes = self._fields.get(key, b"")
+        return value
 
     def texts(self, key: str) -> tuple[str, ...]:
-        found = self._fields.get(key)
-        return tuple(item or "" for item in found) if found else ()
+        value = self._fields.get(key)
+        return tuple(item or "" for item in value) if value else ()
 
     def map(self, key: str) -> Mapping[str, str]:
         return self._fields.get(key) or no_labels
@@ -148,8 +148,8 @@ class GoStruct:
         }
 
     def each(self, key: str) -> list[GoStruct]:
-        found = self._fields.get(key)
-        return [GoStruct(item or {}) for item in found] if found else []
+        value = self._fields.get(key)
+        return [GoStruct(item or {}) for item in value] if value else []
 
     def converted(self, key: str, convert: Callable[[GoStruct], T]) -> tuple[T, ...]:
         """Return a list of structs, each converted."""
@@ -194,10 +194,10 @@ class StructMapping(Generic[T]):
 
     def made(self, data: GoStruct) -> T:
         """Convert a decoded struct; fields that it lacks have their zero values."""
-        found = self._zeros | data.plain(self._names)
+        values = self._zeros | data.plain(self._names)
         for name in self._durations:
-            found[name] = seconds(found.get(name, 0))
-        return self._cls(**found)
+            values[name] = seconds(values.get(name, 0))
+        return self._cls(**values)
 
     def show(self, value: T | None) -> dict[str, Any] | None:
         """Convert a value to JSON, without its empty fields. None is returned unchanged."""
@@ -205,11 +205,11 @@ class StructMapping(Generic[T]):
 
     def show_all_fields(self, value: T) -> dict[str, Any]:
         """Convert a value to JSON with all fields."""
-        shown = {}
+        document = {}
         for key, name in self._names.items():
             item = getattr(value, name)
             is_map = isinstance(item, Mapping)
-            shown[key] = (
+            document[key] = (
                 duration(item) if name in self._durations else dict(item) if is_map else item
             )
-        return shown
+        return document

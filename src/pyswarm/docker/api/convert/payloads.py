@@ -45,10 +45,10 @@ def payload_of(sealed: Sealed) -> bytes:
 
 def _templating_of(data: GoStruct) -> dict[str, Any]:
     """Return the templating driver's name and options."""
-    given = data.pointer("Templating")
-    if given is None:
+    templating = data.pointer("Templating")
+    if templating is None:
         return {}
-    return {"templating": given.text("Name"), "templating_options": given.map("Options")}
+    return {"templating": templating.text("Name"), "templating_options": templating.map("Options")}
 
 
 def show_secret(secret: Secret) -> dict[str, Any]:

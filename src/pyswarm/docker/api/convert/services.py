@@ -155,11 +155,11 @@ def total_completions(job: ReplicatedJob) -> int:
 
 
 def _mode_of(data: GoStruct) -> ServiceMode:
-    given = data.present(_MODES)
-    if len(given) > 1:
+    modes = data.present(_MODES)
+    if len(modes) > 1:
         raise InvalidArgument("must specify only one service mode")
-    raw = data.struct(given[0]) if given else GoStruct({})
-    match given[0] if given else "Replicated":
+    raw = data.struct(modes[0]) if modes else GoStruct({})
+    match modes[0] if modes else "Replicated":
         case "Global":
             return Global()
         case "GlobalJob":

@@ -154,8 +154,8 @@ def _ports_of(data: Json) -> tuple[PortConfig, ...]:
     return tuple(port_of(port) for port in decode_part(shapes.ENDPOINT_SPEC, data).each("Ports"))
 
 
-def _generic_of(given: Any) -> tuple[GenericResource, ...]:
-    if not given:
+def _generic_of(entries: Any) -> tuple[GenericResource, ...]:
+    if not entries:
         return ()
-    found = decode_part(shapes.RESOURCES, {"Reservations": {"GenericResources": given}})
-    return generic_of(found.struct("Reservations").each("GenericResources"))
+    decoded = decode_part(shapes.RESOURCES, {"Reservations": {"GenericResources": entries}})
+    return generic_of(decoded.struct("Reservations").each("GenericResources"))

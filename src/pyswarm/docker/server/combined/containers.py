@@ -72,14 +72,16 @@ class ContainerViews:
         """Return the rows of a list, without holders."""
         rows = [row for row in rows if HOLDER_LABEL not in fields(row, "Labels")]
         records = self._standalone.records.all
-        own = [row for row in rows if row["Id"] in records or TASK_LABEL in fields(row, "Labels")]
-        holders = await self.holders() if own else {}
-        for row in own:
+        our_rows = [
+            row for row in rows if row["Id"] in records or TASK_LABEL in fields(row, "Labels")
+        ]
+        holders = await self.holders() if our_rows else {}
+        for row in our_rows:
             record, task_id = records.get(row["Id"]), fields(row, "Labels").get(TASK_LABEL, "")
             holder = holders.get(record.token if record is not None else task_id)
             networks = self._networks(row, holder, task_id, is_running=row["State"] in RUNNING)
-            shown = {name: {**endpoint, "Aliases": None} for name, endpoint in networks.items()}
-            row["NetworkSettings"] = {**fields(row, "NetworkSettings"), "Networks": shown}
+            endpoints = {name: {**endpoint, "Aliases": None} for name, endpoint in networks.items()}
+            row["NetworkSettings"] = {**fields(row, "NetworkSettings"), "Networks": endpoints}
             if record is not None and record.holder:
                 mode = record.host_config.get("NetworkMode") or "default"
                 row["HostConfig"] = {**fields(row, "HostConfig"), "NetworkMode": mode}
@@ -108,38 +110,38 @@ class ContainerViews:
 
     # -- one container
 
-    async def details(self, found: Json) -> Json:
+    async def details(self, inspected: Json) -> Json:
         """Return the answer to ``inspect`` for a container that is not a holder."""
-        record = self._standalone.records.all.get(found["Id"])
-        task_id = fields(found, "Config", "Labels").get(TASK_LABEL, "")
+        record = self._standalone.records.all.get(inspected["Id"])
+        task_id = fields(inspected, "Config", "Labels").get(TASK_LABEL, "")
         if record is None and not task_id:
-            return found
+            return inspected
         holder = None
-        kind, _, place = str(fields(found, "HostConfig").get("NetworkMode")).partition(":")
-        is_running = fields(found, "State").get("Status") in RUNNING
+        kind, _, target = str(fields(inspected, "HostConfig").get("NetworkMode")).partition(":")
+        is_running = fields(inspected, "State").get("Status") in RUNNING
         if kind == "container" and is_running:
             with suppress(NoSuchObject):
-                holder = await self._client.ask("GET", f"/containers/{place}/json")
-        networks = self._networks(found, holder, task_id, is_running=is_running)
-        found["NetworkSettings"] = {
-            **fields(holder or found, "NetworkSettings"),
+                holder = await self._client.ask("GET", f"/containers/{target}/json")
+        networks = self._networks(inspected, holder, task_id, is_running=is_running)
+        inspected["NetworkSettings"] = {
+            **fields(holder or inspected, "NetworkSettings"),
             "Networks": networks,
         }
         if record is not None and record.holder:
-            _restore_settings(found, record)
+            _restore_settings(inspected, record)
         elif task_id:
-            self._task_details(found, task_id, is_running=is_running)
-        return found
+            self._task_details(inspected, task_id, is_running=is_running)
+        return inspected
 
-    def _task_details(self, found: Json, task_id: str, *, is_running: bool) -> None:
-        config, host = found["Config"], found["HostConfig"]
-        found["Mounts"] = _without_own_files(found.get("Mounts"), task_id)
+    def _task_details(self, inspected: Json, task_id: str, *, is_running: bool) -> None:
+        config, host = inspected["Config"], inspected["HostConfig"]
+        inspected["Mounts"] = _without_own_files(inspected.get("Mounts"), task_id)
         if mounts := _without_own_files(host.pop("Mounts", None), task_id):
             host["Mounts"] = mounts
         host["Binds"] = _without_own_files(host.get("Binds"), task_id) or None
-        if not self._uses_holder(found):
+        if not self._uses_holder(inspected):
             return
-        details = self._details(task_id, found["Id"])
+        details = self._details(task_id, inspected["Id"])
         host |= {name: fields(details, "HostConfig").get(name) for name in FROM_SPEC}
         host["NetworkMode"] = "default"
         for bindings in fields(host, "PortBindings").values():
@@ -147,16 +149,16 @@ class ContainerViews:
         ports = _ports(details, list(fields(config, "ExposedPorts")))
         if ports:
             config["ExposedPorts"] = {name: {} for name in ports}
-        found["NetworkSettings"]["Ports"] = ports if is_running else {}
+        inspected["NetworkSettings"]["Ports"] = ports if is_running else {}
 
-    def _uses_holder(self, found: Json) -> bool:
+    def _uses_holder(self, inspected: Json) -> bool:
         """Return whether a task or a container with a record is in a namespace that the node made.
         Podman's lists lack the network mode."""
-        if (record := self._standalone.records.all.get(found["Id"])) is not None:
+        if (record := self._standalone.records.all.get(inspected["Id"])) is not None:
             return bool(record.holder)
-        node, task_id = self._node(), fields(found, "Labels").get(TASK_LABEL, "")
+        node, task_id = self._node(), fields(inspected, "Labels").get(TASK_LABEL, "")
         is_attached = node is not None and node.overlay.has(task_id)
-        return is_attached or ":" in str(fields(found, "HostConfig").get("NetworkMode"))
+        return is_attached or ":" in str(fields(inspected, "HostConfig").get("NetworkMode"))
 
     def _details(self, task_id: str, container_id: str) -> Json:
         """Describe a task of this node as a container; empty if the node does not have it."""
@@ -170,22 +172,22 @@ class ContainerViews:
         return container_details(Container(task=task, node_id=task.node_id), {}, {})
 
     def _networks(
-        self, found: Json, holder: Json | None, task_id: str, *, is_running: bool
+        self, inspected: Json, holder: Json | None, task_id: str, *, is_running: bool
     ) -> dict[str, Json]:
         """Return the container's endpoints on the engine's networks and on the swarm's."""
-        id, node, lookup = found["Id"], self._node(), self._standalone.wiring.swarm_network
+        id, node, lookup = inspected["Id"], self._node(), self._standalone.wiring.swarm_network
         record = self._standalone.records.all.get(id)
-        hidden = ("none", GATEWAY) if self._uses_holder(found) else ()
+        hidden = ("none", GATEWAY) if self._uses_holder(inspected) else ()
         networks = {
             name: dict(endpoint)
-            for name, endpoint in fields(holder or found, "NetworkSettings", "Networks").items()
+            for name, endpoint in fields(holder or inspected, "NetworkSettings", "Networks").items()
             if name not in hidden and (holder or not hidden)
         }
         for name, endpoint in networks.items():
             if holder is not None and endpoint.get("Aliases"):
-                own = (holder["Id"][:12], id[:12], str(found.get("Name")).lstrip("/"))
+                own_names = (holder["Id"][:12], id[:12], str(inspected.get("Name")).lstrip("/"))
                 endpoint["Aliases"] = [
-                    *(alias for alias in endpoint["Aliases"] if alias not in own),
+                    *(alias for alias in endpoint["Aliases"] if alias not in own_names),
                     id[:12],
                 ]
             if (network := lookup(name)) is not None and network.is_node_local:
@@ -193,17 +195,17 @@ class ContainerViews:
         tasks = list(node.attachments.of(id)) if node is not None and is_running else []
         if (
             node is not None
-            and self._uses_holder(found)
+            and self._uses_holder(inspected)
             and (task := node.machine.agent.task(task_id))
         ):
             tasks.append(task)
         for task in tasks:
             for attachment in task.networks:
                 if attachment.addresses and (network := lookup(attachment.network_id)) is not None:
-                    shown = replace(
+                    attached = replace(
                         attachment, aliases=(), addresses=attachment.addresses if is_running else ()
                     )
-                    networks[network.spec.name] = show_endpoint(shown, task.id, id)
+                    networks[network.spec.name] = show_endpoint(attached, task.id, id)
         ids = record.network_ids if record is not None else {}
         for reference, settings in record.endpoints.items() if record is not None else ():
             network = lookup(reference)
@@ -255,8 +257,8 @@ class ContainerViews:
         if id not in self._owners:
             with suppress(SwarmError):  # the container or the engine may be gone
                 if not token:
-                    found = await self._client.ask("GET", f"/containers/{id}/json")
-                    token = fields(found, "Config", "Labels").get(HOLDER_LABEL, "")
+                    inspected = await self._client.ask("GET", f"/containers/{id}/json")
+                    token = fields(inspected, "Config", "Labels").get(HOLDER_LABEL, "")
                 _add_to_cache(self._owners, id, await self.owner(token) if token else id)
         return self._owners.get(id, id)
 
@@ -296,23 +298,23 @@ def row_filter(filters: Filters) -> Callable[[Json], bool]:
 
 
 def _port_range(name: str, text: str) -> tuple[range, str]:
-    found = _PORTS.fullmatch(text)
-    if found is None:
+    match = _PORTS.fullmatch(text)
+    if match is None:
         raise Refused(400, f"invalid filter '{name}={text}': expected PORT[-PORT][/PROTOCOL]")
-    return range(int(found[1]), int(found[2] or found[1]) + 1), found[3] or "tcp"
+    return range(int(match[1]), int(match[2] or match[1]) + 1), match[3] or "tcp"
 
 
-def _restore_settings(found: Json, record: ContainerRecord) -> None:
-    config = found["Config"]
+def _restore_settings(inspected: Json, record: ContainerRecord) -> None:
+    config = inspected["Config"]
     exposed = {**fields(config, "ExposedPorts"), **fields(record.config, "ExposedPorts")}
     config |= record.config | ({"ExposedPorts": exposed} if exposed else {})
-    found["HostConfig"] |= {"NetworkMode": "default", **record.host_config}
+    inspected["HostConfig"] |= {"NetworkMode": "default", **record.host_config}
 
 
 def _without_own_files(mounts: Any, task_id: str) -> list[Any]:
     """Leave out the secrets, configs and network files, which Docker does not show as mounts."""
-    own = (f"/{task_id}/secrets/", f"/{task_id}/configs/")
-    return [mount for mount in items(mounts) if not any(part in str(mount) for part in own)]
+    own_paths = (f"/{task_id}/secrets/", f"/{task_id}/configs/")
+    return [mount for mount in items(mounts) if not any(part in str(mount) for part in own_paths)]
 
 
 def _ports(details: Json, exposed: Sequence[str]) -> Json:

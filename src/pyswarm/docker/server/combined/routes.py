@@ -146,21 +146,21 @@ class CombinedRoutes:
         return json_response([row for row in rows if matches(row)][: limit or None])
 
     async def _inspect_container(self, call: Exchange) -> Response:
-        found = await call.from_engine()
-        if token := fields(found, "Config", "Labels").get(HOLDER_LABEL):
+        engine_answer = await call.from_engine()
+        if token := fields(engine_answer, "Config", "Labels").get(HOLDER_LABEL):
             # Programs look for their container by the id in /proc/self/mountinfo: the holder's.
-            is_by_id = str(found["Id"]).startswith(call.parts[1])
+            is_by_id = str(engine_answer["Id"]).startswith(call.parts[1])
             if not is_by_id or not (owner := await self.views.owner(token)):
                 raise Refused(404, f"No such container: {unquote(call.parts[1])}")
-            found = await call.about(owner).from_engine()
-        return json_response(await self.views.details(found))
+            engine_answer = await call.about(owner).from_engine()
+        return json_response(await self.views.details(engine_answer))
 
     async def _create_container(self, call: Exchange) -> Response:
         async def create(config: dict[str, Any]) -> dict[str, Any]:
             return dict(await attrs.evolve(call, body=json.dumps(config).encode()).from_engine())
 
-        made = await self.standalone.create(call.json(), create)
-        return await call.to_engine() if made is None else json_response(made, 201)
+        created = await self.standalone.create(call.json(), create)
+        return await call.to_engine() if created is None else json_response(created, 201)
 
     async def _disk_usage(self, call: Exchange) -> Response:
         """Ask for the lists of older versions, so that totals can leave out the holders."""
@@ -176,20 +176,29 @@ class CombinedRoutes:
     # -- networks
 
     async def _list_networks(self, call: Exchange) -> Response:
-        own = await call.to_swarm()
-        if own.status != 200:
-            return own
-        theirs = [self._as_swarm_network(network) for network in items(await call.from_engine())]
-        listed = json.loads(own.body)
+        swarm_response = await call.to_swarm()
+        if swarm_response.status != 200:
+            return swarm_response
+        engine_networks = [
+            self._as_swarm_network(network) for network in items(await call.from_engine())
+        ]
+        listed = json.loads(swarm_response.body)
         swarm = [network for network in listed if network["Scope"] == "swarm"]
-        ids, names = {network["Id"] for network in swarm}, {network["Name"] for network in theirs}
+        ids, names = (
+            {network["Id"] for network in swarm},
+            {network["Name"] for network in engine_networks},
+        )
         scopes = call.filters.get("scope", ())
-        theirs = [n for n in theirs if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)]
+        engine_networks = [
+            n
+            for n in engine_networks
+            if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)
+        ]
         # Every node of Docker's has the gateway, but the engine gets it only when it is needed.
         gateway = [
             network for network in listed if network["Name"] == GATEWAY and GATEWAY not in names
         ]
-        return json_response([*swarm, *theirs, *gateway])
+        return json_response([*swarm, *engine_networks, *gateway])
 
     def _as_swarm_network(self, found: dict[str, Any]) -> dict[str, Any]:
         """Show the engine's network for a node-local network of the swarm as that network."""
@@ -200,41 +209,41 @@ class CombinedRoutes:
 
     async def _find_in_swarm(self, call: Exchange, reference: str) -> Mapping[str, Any]:
         """Return the swarm's network for a reference; empty if it is the engine's or unknown."""
-        own = await call.swarm("GET", f"/networks/{quote(reference, safe='')}", b"")
-        found = fields(json.loads(own.body))
-        if own.status != 200 or found["Scope"] != "swarm":
+        swarm_response = await call.swarm("GET", f"/networks/{quote(reference, safe='')}", b"")
+        network = fields(json.loads(swarm_response.body))
+        if swarm_response.status != 200 or network["Scope"] != "swarm":
             return {}
-        is_prefix = reference not in (found["Id"], found["Name"])
+        is_prefix = reference not in (network["Id"], network["Name"])
         is_theirs = is_prefix and await local_networks.find_network(self._client, reference)
-        return {} if is_theirs else found
+        return {} if is_theirs else network
 
     async def _inspect_network(self, call: Exchange, reference: str) -> Response:
         await self.standalone.release_ended()  # Compose removes only a network that looks unused
         scope = call.query.get("scope", [""])[0]
         if scope == "swarm":
             return await call.to_swarm()
-        own = {} if scope else await self._find_in_swarm(call, reference)
-        if own.get("Driver") == "overlay":
+        swarm_network = {} if scope else await self._find_in_swarm(call, reference)
+        if swarm_network.get("Driver") == "overlay":
             return await call.to_swarm()
         try:
-            found = await call.about(own.get("Name", reference)).from_engine()
+            engine_answer = await call.about(swarm_network.get("Name", reference)).from_engine()
         except NoSuchObject:
             swarm_response = await call.to_swarm()
-            if own or (
+            if swarm_network or (
                 swarm_response.status == 200 and json.loads(swarm_response.body)["Name"] == GATEWAY
             ):
                 return swarm_response
             raise
         endpoints = {}
-        for id, endpoint in fields(found, "Containers").items():
+        for id, endpoint in fields(engine_answer, "Containers").items():
             if not str(endpoint.get("Name")).startswith(HOLDER_NAME):
                 endpoints[id] = endpoint
-            elif found["Name"] != "none":
+            elif engine_answer["Name"] != "none":
                 with suppress(NoSuchObject):
                     owner = await self.views.owner(endpoint["Name"].removeprefix(HOLDER_NAME))
                     named = await self._client.ask("GET", f"/containers/{owner or id}/json")
                     endpoints[named["Id"]] = {**endpoint, "Name": named["Name"].lstrip("/")}
-        return json_response({**self._as_swarm_network(found), "Containers": endpoints})
+        return json_response({**self._as_swarm_network(engine_answer), "Containers": endpoints})
 
     async def _create_network(self, call: Exchange) -> Response:
         wanted = call.json()
@@ -251,25 +260,25 @@ class CombinedRoutes:
 
     async def _remove_network(self, call: Exchange, reference: str) -> Response:
         await self.standalone.release_ended()
-        own = await self._find_in_swarm(call, reference)
-        if not own:
+        swarm_network = await self._find_in_swarm(call, reference)
+        if not swarm_network:
             return await call.to_engine()
         removed = await call.to_swarm()
-        if removed.status < 300 and own["Driver"] != "overlay":
+        if removed.status < 300 and swarm_network["Driver"] != "overlay":
             with suppress(Unavailable):
-                await local_networks.remove(self._client, own["Name"])
+                await local_networks.remove(self._client, swarm_network["Name"])
         return removed
 
     async def _prune_networks(self, call: Exchange) -> Response:
         await self.standalone.release_ended()
-        theirs = items(fields(await call.from_engine()).get("NetworksDeleted"))
+        deleted = items(fields(await call.from_engine()).get("NetworksDeleted"))
         # The node creates these again when it needs them.
         lookup = self.standalone.wiring.swarm_network
-        names = [name for name in theirs if name != GATEWAY and lookup(name) is None]
-        own = await call.to_swarm()
-        if own.status != 200:
-            return own
-        names += items(json.loads(own.body)["NetworksDeleted"])
+        names = [name for name in deleted if name != GATEWAY and lookup(name) is None]
+        swarm_response = await call.to_swarm()
+        if swarm_response.status != 200:
+            return swarm_response
+        names += items(json.loads(swarm_response.body)["NetworksDeleted"])
         return json_response({"NetworksDeleted": names or None})
 
     async def _connect(self, call: Exchange, reference: str) -> Response:

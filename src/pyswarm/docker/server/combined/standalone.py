@@ -75,15 +75,15 @@ class StandaloneContainers:
         """Create a container on overlay networks; return None if it uses none."""
         host = dict(fields(config, "HostConfig"))
         mode = str(host.get("NetworkMode") or "")
-        given = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
-        if mode not in ENGINE_MODES or (mode == "bridge" and given):
-            given = {mode: None, **given}
+        requested = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
+        if mode not in ENGINE_MODES or (mode == "bridge" and requested):
+            requested = {mode: None, **requested}
         is_shared = mode in ("host", "none") or ":" in mode
-        if is_shared or self._node() is None or given.keys() <= {*ENGINE_MODES}:
+        if is_shared or self._node() is None or requested.keys() <= {*ENGINE_MODES}:
             return None
         record, warnings = ContainerRecord("", token=secrets.token_hex(12)), list[str]()
         has_overlay = False
-        for reference, settings in given.items():
+        for reference, settings in requested.items():
             is_default = reference == "default"
             name, is_overlay = await self.wiring.resolve("bridge" if is_default else reference)
             record.endpoints[name] = _validate_endpoint(settings) or record.endpoints.get(name, {})
@@ -98,8 +98,8 @@ class StandaloneContainers:
         body |= {"HostConfig": {**host, "NetworkMode": f"container:{record.holder}"}}
         body.pop("NetworkingConfig", None)
         with trio.CancelScope(shield=True):
-            made = await self._create(record, body, create)
-        return {**made, "Warnings": [*items(made.get("Warnings")), *warnings]}
+            created = await self._create(record, body, create)
+        return {**created, "Warnings": [*items(created.get("Warnings")), *warnings]}
 
     async def _create(
         self, record: ContainerRecord, body: dict[str, Any], create: Create
@@ -108,8 +108,8 @@ class StandaloneContainers:
             if self._client.is_podman:  # it needs the holder now, and does not take its host name
                 await self.wiring.create_holder(record, {}, {})
                 body["Hostname"] = record.config.get("Hostname", "")
-            made = await create(body)
-            record.id = made["Id"]
+            created = await create(body)
+            record.id = created["Id"]
             self.records.all[record.id] = record
             await self.records.save()
         except SwarmError:
@@ -117,7 +117,7 @@ class StandaloneContainers:
             for container in filter(None, (record.id, record.holder)):
                 await delete(self._client, container)
             raise
-        return made
+        return created
 
     @asynccontextmanager
     async def starting(self, reference: str) -> AsyncIterator[None]:
@@ -156,8 +156,8 @@ class StandaloneContainers:
             if not record.holder and (mode in ("host", "none") or ":" in mode):
                 raise Refused(400, f"a container with the network mode {mode} cannot be connected")
             if name in record.endpoints and fields(details, "State").get("Running"):
-                own = str(details["Name"]).lstrip("/")
-                raise Refused(409, f"{own} is already attached to network {name}")
+                container_name = str(details["Name"]).lstrip("/")
+                raise Refused(409, f"{container_name} is already attached to network {name}")
             settings = _validate_endpoint(request.get("EndpointConfig"))
             for warning in _ignored_setting_warnings(name, settings) if is_overlay else ():
                 logger.warning("container %s: %s", details["Name"], warning)
@@ -172,13 +172,13 @@ class StandaloneContainers:
         name, is_overlay = await self.wiring.resolve(reference)
         async with self._lock_for_change(details["Id"]):
             record = self.records.all.get(details["Id"]) or ContainerRecord(details["Id"])
-            kept = {
+            remaining = {
                 n: endpoint
                 for n, endpoint in record.endpoints.items()
                 if n not in (name, reference)
             }
-            if kept != record.endpoints:
-                await self._change(record, kept)
+            if remaining != record.endpoints:
+                await self._change(record, remaining)
                 return True
             if not record.holder and not (is_overlay and self.wiring.swarm_network(name)):
                 return False

@@ -144,10 +144,10 @@ def server_pid() -> int:
 def ends_container(pid: int) -> bool:
     """Return whether the end of this process is likely to kill all others, as that of a container's
     main program does."""
-    own, first = _proc_stat(pid), _proc_stat(1)
-    if not own or not first or first[0] in ("systemd", "init"):
+    own_stat, first = _proc_stat(pid), _proc_stat(1)
+    if not own_stat or not first or first[0] in ("systemd", "init"):
         return False
-    return pid == 1 or int(own[2]) == 1
+    return pid == 1 or int(own_stat[2]) == 1
 
 
 def _proc_stat(pid: int | str) -> list[str]:

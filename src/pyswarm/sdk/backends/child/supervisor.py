@@ -78,18 +78,18 @@ class ProcessSupervisor:
     """
 
     def __init__(self, constructor: str, arguments: Mapping[str, Any], *, shared: bool) -> None:
-        given = dict(arguments)
-        given.pop("own_thread", None)
-        self._name: str = given.get("name") or "node"
-        observer = given.pop("observer", None)
+        options = dict(arguments)
+        options.pop("own_thread", None)
+        self._name: str = options.get("name") or "node"
+        observer = options.pop("observer", None)
         self._observer = None if observer is None else SafeObserver(observer, self._name)
-        state_dir = given.get("state_dir")
+        state_dir = options.get("state_dir")
         if isinstance(state_dir, str | os.PathLike):
-            state_dir = given["state_dir"] = checked_path(state_dir, "state_dir")
+            state_dir = options["state_dir"] = checked_path(state_dir, "state_dir")
         self._shared_directory = meeting.directory_of(state_dir) if shared else None
-        timeout = given.get("timeout")
+        timeout = options.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
-        packed, self._module_path = pack(given)
+        packed, self._module_path = pack(options)
         self._describe = partial(
             NodeLaunch,
             constructor=constructor,

@@ -66,10 +66,10 @@ class EngineImageResolver:
         except SwarmError as problem:
             warning = f"{UNPINNED.format(image)} ({problem})"
             raise Unavailable(str(problem), details={WARNING: warning}) from None
-        found = document["Descriptor"]
+        descriptor = document["Descriptor"]
         platforms = [_platform(platform) for platform in document.get("Platforms") or ()]
-        media_type, size = found.get("mediaType", ""), found.get("size", 0)
-        return ResolvedImage(found["digest"], tuple(platforms), media_type, size)
+        media_type, size = descriptor.get("mediaType", ""), descriptor.get("size", 0)
+        return ResolvedImage(descriptor["digest"], tuple(platforms), media_type, size)
 
 
 def _platform(document: dict[str, str]) -> Platform:

@@ -73,8 +73,8 @@ class SwarmEngine:
     async def info(self) -> Mapping[str, Any]:
         """Return the engine's facts about its node and the swarm."""
         info = await self.ask("GET", "/info")
-        found: Mapping[str, Any] = info.get("Swarm") or {}
-        return found
+        swarm_info: Mapping[str, Any] = info.get("Swarm") or {}
+        return swarm_info
 
     async def fetch_parts(self, parts: Sequence[SwarmPart]) -> dict[SwarmPart, list[Any]]:
         """Fetch these parts of the swarm. Tasks are read first, so that the objects they refer to
@@ -119,11 +119,11 @@ class SwarmEngine:
                 return [
                     task for task in await self.ask("GET", "/tasks") if task.get(field) == part.key
                 ]
-        found = await self.ask("GET", f"/{part.kind}s")
+        documents = await self.ask("GET", f"/{part.kind}s")
         if part.kind == "network":
-            wanted = [task for task in found or () if task.get("Scope") == "swarm"]
+            wanted = [task for task in documents or () if task.get("Scope") == "swarm"]
             return [other for other in wanted if part.by != "id" or other["Id"] == part.key]
-        return found or []
+        return documents or []
 
     async def send(self, call: Call) -> Any:
         """Send a change."""

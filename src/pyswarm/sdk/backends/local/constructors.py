@@ -114,9 +114,9 @@ def _form(
 ) -> StartPlan:
     settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
-    how = resuming(unlock_key)
+    open_options = resuming(unlock_key)
     replica = ReplicaStartup(
-        settings, swarm, how, peers, secret, managers, timeout, elastic, bootstrap_expect
+        settings, swarm, open_options, peers, secret, managers, timeout, elastic, bootstrap_expect
     )
     later = replica.without_timeout()
     return StartPlan(replica.settings, (replica.prepare, replica.wait), (later.prepare, later.wait))

@@ -228,10 +228,10 @@ class Member(NodeBackend):
         late: Callable[[], SwarmError] | None = None,
     ) -> T:
         async def wait() -> T:
-            while (found := look(self.node.store)) is None:
+            while (result := look(self.node.store)) is None:
                 self.check_alive()
                 await self.node.wait_changed()
-            return found
+            return result
 
         return await with_timeout(wait, timeout, late)
 

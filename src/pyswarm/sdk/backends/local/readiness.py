@@ -46,8 +46,8 @@ async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
             await trio.sleep(POLL_S)
 
     def timeout_error() -> SwarmError:
-        why = f": {problem}" if (problem := own_problem(node)) else ""
-        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{why}")
+        suffix = f": {problem}" if (problem := own_problem(node)) else ""
+        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{suffix}")
 
     await with_timeout(wait, timeout, timeout_error)
 
@@ -66,8 +66,8 @@ def _is_ready(node: RunningNode) -> bool:
         return False
     if machine.manager is None:
         return True
-    own = machine.store.node(machine.node_id)
-    return own is not None and own.state is NodeState.READY
+    stored_node = machine.store.node(machine.node_id)
+    return stored_node is not None and stored_node.state is NodeState.READY
 
 
 def _is_voter(node: RunningNode) -> bool:

@@ -25,9 +25,9 @@ def status_of(node: RunningNode) -> Status:
     if manager is not None:
         store = manager.store
         version, services = store.version, store.count("service")
-        for kind, found in counts.items():
-            for thing in store.all(kind):
-                found[str(thing.state)] = found.get(str(thing.state), 0) + 1
+        for kind, counted in counts.items():
+            for obj in store.all(kind):
+                counted[str(obj.state)] = counted.get(str(obj.state), 0) + 1
         objects = {kind: store.count(kind) for kind in ("network", "secret", "config")}
         times = manager.times.histograms()
         raft = manager.replica.status()
@@ -85,7 +85,7 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
             else "unreachable"
             for id in raft.configuration.voters
         }
-    found = []
+    managers = []
     for other in store.nodes():
         if other.manager is not None:
             state = seen.get(other.manager.member_id, "unknown")
@@ -94,8 +94,10 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
                 other.id == leader_id,
                 other.manager.is_voter,
             )
-            found.append(ManagerState(other.id, other.hostname, addr, is_leader, state, is_voter))
-    return tuple(found)
+            managers.append(
+                ManagerState(other.id, other.hostname, addr, is_leader, state, is_voter)
+            )
+    return tuple(managers)
 
 
 def log_status(node: RunningNode) -> LogStatus | None:
@@ -126,16 +128,16 @@ def log_status(node: RunningNode) -> LogStatus | None:
 
 
 def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
-    found = []
+    followers = []
     for follower in raft.followers:
         member = raft.configuration.get(follower.id)
         if member is None:
             continue
-        place, ago = node_of_member(member), follower.heard_ticks_ago
-        found.append(
+        node, ago = node_of_member(member), follower.heard_ticks_ago
+        followers.append(
             Follower(
-                place.node_id,
-                place.addr,
+                node.node_id,
+                node.addr,
                 follower.voter,
                 follower.state.name.lower(),
                 follower.lag,
@@ -143,4 +145,4 @@ def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
                 None if ago is None else ago * tick_s,
             )
         )
-    return tuple(found)
+    return tuple(followers)
