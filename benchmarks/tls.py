@@ -15,7 +15,7 @@ import harness
 from harness import Row, row
 
 from pyswarm.ca import Identity, NodeCertificate, RootCA, create_csr, create_key
-from pyswarm.ca.authority import apply_rotation_request, first_state, signer
+from pyswarm.ca.authority import apply_rotation_request, initial_state, signer
 from pyswarm.model import Role
 from pyswarm.runtime.tls import Credentials
 
@@ -60,7 +60,7 @@ def rate(job: Callable[[], object], seconds: float) -> float:
 def measure(seconds: float = 2.0) -> list[Row]:
     """All rows."""
     root = RootCA.create(time())
-    rotating = signer(apply_rotation_request(first_state(root), force=True, now=time()))
+    rotating = signer(apply_rotation_request(initial_state(root), force=True, now=time()))
     rows: list[Row] = []
 
     def add(what: str, value: float, workload: str) -> None:

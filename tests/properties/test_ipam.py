@@ -90,13 +90,13 @@ def test_serial_allocator_matches_a_linear_scan(
                     model.taken.append(number)
             case "back" if model.taken:
                 number = data.draw(st.sampled_from(model.taken))
-                assert serial.give_back(number)
-                assert not serial.give_back(number)
+                assert serial.release(number)
+                assert not serial.release(number)
                 model.taken.remove(number)
             case "undone":
                 mark = journal.checkpoint()
                 for number in islice(model.taken, 5):
-                    serial.give_back(number)
+                    serial.release(number)
                 serial.take_next()
                 serial.take_next()
                 serial.cursor = low
@@ -105,7 +105,7 @@ def test_serial_allocator_matches_a_linear_scan(
         assert (serial.cursor, len(serial)) == (model.cursor, len(model.taken))
     for number in model.taken:
         assert number in serial
-        assert serial.give_back(number)
+        assert serial.release(number)
     assert not serial._taken
     assert list(serial._open) == [(low // 1024, -(-(low + width) // 1024))]
 

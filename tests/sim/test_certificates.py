@@ -103,10 +103,10 @@ def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.Monkey
     monkeypatch.setattr(orchestrated, "_is_up_to_date", lambda node, root: True)
     one, workload = simulated_swarm(A_ROTATION, faults=Faults.none())
     assert one.form()
-    one._look()
+    one._check_store()
     ask(one, workload._rotate_to(store_of(one), next_root("new")))
     one.world.run(5.0)
-    one._look()
+    one._check_store()
     assert "does not know the root" in invariants(one)["roots"]
 
 
@@ -138,5 +138,5 @@ def test_accepting_an_expired_certificate_is_reported(
     one.world.start(host)
     one.world.run(600.0)
     workload._was_heard(host)
-    one._look()
+    one._check_store()
     assert "node-5 was heard" in invariants(one)["expiry"]

@@ -17,7 +17,7 @@ from .rotation import decide_rotation
 from .token import JoinToken
 
 
-def first_state(
+def initial_state(
     root: RootCA, *, fips: bool = False, entropy: Entropy = system_entropy
 ) -> RootCAState:
     """Return the authority of a new swarm, with new join tokens."""
@@ -33,14 +33,14 @@ def first_state(
     )
 
 
-def present_root(state: RootCAState) -> RootCA:
+def current_root(state: RootCAState) -> RootCA:
     return RootCA.load(state.cert, state.key or None)
 
 
 def signer(state: RootCAState) -> RootCA:
     """Return the root that signs now: during a rotation the new one, which all nodes accept."""
     rotation = running_rotation(state)
-    return present_root(state) if rotation is None else rotation.signer
+    return current_root(state) if rotation is None else rotation.signer
 
 
 def running_rotation(state: RootCAState) -> Rotation | None:
@@ -48,7 +48,7 @@ def running_rotation(state: RootCAState) -> Rotation | None:
     if found is None:
         return None
     target = RootCA.load(found.cert, found.key or None)
-    return Rotation(present_root(state), target, found.cross_signed)
+    return Rotation(current_root(state), target, found.cross_signed)
 
 
 def apply_rotation_request(
@@ -69,7 +69,7 @@ def apply_rotation_request(
     """
     running = running_rotation(state)
     root, rotation = decide_rotation(
-        present_root(state),
+        current_root(state),
         running,
         cert_pem=cert_pem,
         key_pem=key_pem,
@@ -85,16 +85,16 @@ def apply_rotation_request(
     if state.rotation is not None and running is not None and _same(rotation, running):
         kept = attrs.evolve(state.rotation, key=rotation.target.key_pem or b"")
         return attrs.evolve(state, rotation=kept)
-    return attrs.evolve(state, rotation=_started(state, rotation, entropy))
+    return attrs.evolve(state, rotation=_with_rotation(state, rotation, entropy))
 
 
 def _same(one: Rotation, other: Rotation) -> bool:
     return one.cross_signed_pem == other.cross_signed_pem
 
 
-def _started(state: RootCAState, rotation: Rotation, entropy: Entropy) -> RootRotation:
+def _with_rotation(state: RootCAState, rotation: Rotation, entropy: Entropy) -> RootRotation:
     target, fips = rotation.target, JoinToken.parse(state.worker_token).fips
-    then = first_state(target, fips=fips, entropy=entropy)
+    then = initial_state(target, fips=fips, entropy=entropy)
     return RootRotation(
         cert=then.cert,
         key=then.key,

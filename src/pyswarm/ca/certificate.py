@@ -28,12 +28,12 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _ROLES = {role.organizational_unit: role for role in Role}
 
 
-def at(seconds: float) -> datetime:
+def to_datetime(seconds: float) -> datetime:
     """Convert seconds since the epoch to a date for X.509, which has whole seconds."""
     return _EPOCH + timedelta(seconds=int(seconds))
 
 
-def seconds(moment: datetime) -> float:
+def to_seconds(moment: datetime) -> float:
     return (moment - _EPOCH).total_seconds()
 
 
@@ -112,8 +112,8 @@ class NodeCertificate:
         return cls(
             chain_pem=chain_pem,
             identity=identity_of(leaf),
-            not_before=seconds(leaf.not_valid_before_utc),
-            not_after=seconds(leaf.not_valid_after_utc),
+            not_before=to_seconds(leaf.not_valid_before_utc),
+            not_after=to_seconds(leaf.not_valid_after_utc),
             serial=leaf.serial_number,
             dns_names=dns_names,
         )

@@ -27,13 +27,13 @@ from .certificate import (
     CA_NAME,
     Issuer,
     NodeCertificate,
-    at,
     dump_bundle,
     extension,
     load_bundle,
     names_of,
-    seconds,
     signed_by,
+    to_datetime,
+    to_seconds,
 )
 from .errors import CertificateRejected, InvalidCertificate
 from .keys import (
@@ -152,8 +152,8 @@ class RootCA:
         public = key.public_key()
         certificate = (
             _builder(name, name, public, entropy)
-            .not_valid_before(at(begin))
-            .not_valid_after(at(begin + ROOT_EXPIRY_S))
+            .not_valid_before(to_datetime(begin))
+            .not_valid_after(to_datetime(begin + ROOT_EXPIRY_S))
             .add_extension(_usage(leaf=False), critical=True)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
@@ -206,7 +206,7 @@ class RootCA:
     @property
     def not_after(self) -> float:
         """The expiry of the signing certificate (epoch seconds)."""
-        return seconds(self._signer().not_valid_after_utc)
+        return to_seconds(self._signer().not_valid_after_utc)
 
     def sign(
         self,
@@ -242,8 +242,8 @@ class RootCA:
         names += map(_alternative_name, [hosts] if isinstance(hosts, str) else hosts)
         certificate = (
             _builder(signer.subject, subject, public, entropy)
-            .not_valid_before(at(now - BACKDATE_S))
-            .not_valid_after(at(now + expiry_s))
+            .not_valid_before(to_datetime(now - BACKDATE_S))
+            .not_valid_after(to_datetime(now + expiry_s))
             .add_extension(_usage(leaf=True), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -361,9 +361,9 @@ def _authority(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
 
 
 def _check_dates(certificate: x509.Certificate, now: float) -> None:
-    if now < seconds(certificate.not_valid_before_utc):
+    if now < to_seconds(certificate.not_valid_before_utc):
         raise CertificateRejected("the certificate is not valid yet", hint="compare the clocks")
-    if now > seconds(certificate.not_valid_after_utc):
+    if now > to_seconds(certificate.not_valid_after_utc):
         raise CertificateRejected("the certificate has expired")
 
 

@@ -18,8 +18,8 @@ ALIASED_MAX = 1_000_000  # values that aliases may add to a document
 Note = Callable[[InvalidArgument], None]
 
 STANDARD = "tag:yaml.org,2002:"
-AS_TEXT = ("!", f"{STANDARD}str")
-AS_IT_LOOKS = tuple(STANDARD + kind for kind in ("int", "float", "bool", "null", "map", "seq"))
+STRING_TAGS = ("!", f"{STANDARD}str")
+IMPLICIT_TAGS = tuple(STANDARD + kind for kind in ("int", "float", "bool", "null", "map", "seq"))
 
 
 def refusal(file: str, line: int, problem: str, hint: str = "", at: str = "") -> InvalidArgument:
@@ -29,7 +29,7 @@ def refusal(file: str, line: int, problem: str, hint: str = "", at: str = "") ->
     return InvalidArgument(f"{where}: {at and f'{at}: '}{problem}", hint=hint, details=details)
 
 
-class _Open:
+class _OpenCollection:
     """An unfinished list or mapping; ``key`` is the key whose value comes next."""
 
     __slots__ = ("anchor", "before", "key", "merges", "node")
@@ -53,7 +53,7 @@ class Composer:
         self.tags = tags
         self._note = note
         self.documents: list[Any] = []
-        self._open: list[_Open] = []
+        self._open: list[_OpenCollection] = []
         self._anchors: dict[str, tuple[Any, int]] = {}  # each with the number of its values
         self._values = 0
         self._aliased = 0
@@ -77,7 +77,7 @@ class Composer:
                 take(event)
         return self.documents
 
-    def _refuse(self, node: Any, problem: str, hint: str = "") -> InvalidArgument:
+    def _error(self, node: Any, problem: str, hint: str = "") -> InvalidArgument:
         """Return the error for ``node``, which is about to be added."""
         at = ""
         for one in self._open:
@@ -90,7 +90,7 @@ class Composer:
     def _start_document(self, _: Any) -> None:
         self._anchors.clear()
 
-    def _placed(self, node: Any, event: Any) -> Any:
+    def _with_position(self, node: Any, event: Any) -> Any:
         """Set the position of ``node`` to that of ``event``, and return ``node``."""
         mark = event.start_mark
         node.file, node.line, node.column = self.file, mark.line + 1, mark.column + 1
@@ -99,48 +99,46 @@ class Composer:
     def _check_tag(self, node: Any, tag: str) -> None:
         if tag in self.tags:
             node.tag = tag
-        elif tag not in (*AS_TEXT, *AS_IT_LOOKS):
+        elif tag not in (*STRING_TAGS, *IMPLICIT_TAGS):
             shown = tag.replace(STANDARD, "!!")
-            raise self._refuse(
-                node, f"tag {shown!r} is not known", "a string with '!' needs quotes"
-            )
+            raise self._error(node, f"tag {shown!r} is not known", "a string with '!' needs quotes")
 
     def _scalar(self, event: Any) -> None:
-        node = self._placed(ScalarNode(event.value), event)
+        node = self._with_position(ScalarNode(event.value), event)
         node.plain = event.implicit[0]
         if event.tag is not None:
             self._check_tag(node, event.tag)
-            node.plain = node.plain or event.tag in (*AS_IT_LOOKS, *self.tags)
+            node.plain = node.plain or event.tag in (*IMPLICIT_TAGS, *self.tags)
         if event.anchor is not None:
             self._anchors[event.anchor] = node, 1
         self._add(node)
 
     def _alias(self, event: Any) -> None:
         if event.anchor not in self._anchors:
-            node = self._placed(ScalarNode(), event)
+            node = self._with_position(ScalarNode(), event)
             hint = "a string that begins with '*' needs quotes"
-            raise self._refuse(node, f"alias *{event.anchor} has no anchor above it", hint)
+            raise self._error(node, f"alias *{event.anchor} has no anchor above it", hint)
         node, size = self._anchors[event.anchor]
         self._values += size - 1
         self._aliased += size
         if self._aliased > ALIASED_MAX:
-            raise self._refuse(node, f"aliases add more than {ALIASED_MAX} values")
+            raise self._error(node, f"aliases add more than {ALIASED_MAX} values")
         self._add(node)
 
     def _start_list(self, event: Any) -> None:
-        self._start(self._placed(SequenceNode(), event), event)
+        self._start(self._with_position(SequenceNode(), event), event)
 
     def _start_mapping(self, event: Any) -> None:
-        self._start(self._placed(MappingNode(), event), event)
+        self._start(self._with_position(MappingNode(), event), event)
 
     def _start(self, node: SequenceNode | MappingNode, event: Any) -> None:
         if event.tag is not None:
             self._check_tag(node, event.tag)
         if len(self._open) >= NESTING_MAX:
-            raise self._refuse(node, f"nested more than {NESTING_MAX} levels deep")
+            raise self._error(node, f"nested more than {NESTING_MAX} levels deep")
         if self._open and self._open[-1].key is not None:
             node.line = self._open[-1].key.line
-        self._open.append(_Open(node, event.anchor, self._values))
+        self._open.append(_OpenCollection(node, event.anchor, self._values))
 
     def _end(self, _: Any) -> None:
         done = self._open.pop()
@@ -171,21 +169,21 @@ class Composer:
                 parent.node[parent.key] = node
             parent.key = None
 
-    def _name(self, parent: _Open, key: Any) -> None:
+    def _name(self, parent: _OpenCollection, key: Any) -> None:
         if not isinstance(key, ScalarNode):
-            raise self._refuse(key, "a list or mapping cannot be a key")
+            raise self._error(key, "a list or mapping cannot be a key")
         if key in parent.node:
             first = next(one for one in parent.node if one == key)
             problem = f"key {str(key)!r} is defined twice, first on line {first.line}"
-            error = self._refuse(key, problem, "write both under one, or rename one")
+            error = self._error(key, problem, "write both under one, or rename one")
             if self._note is None:
                 raise error
             self._note(error)
         if key == "<<" and key.plain and parent.merges is not None:
-            raise self._refuse(key, "'<<' is defined twice", "write it once: <<: [*first, *second]")
+            raise self._error(key, "'<<' is defined twice", "write it once: <<: [*first, *second]")
         parent.key = key
 
-    def _merge(self, parent: _Open, node: Any) -> None:
+    def _merge(self, parent: _OpenCollection, node: Any) -> None:
         parent.merges = list(node) if isinstance(node, SequenceNode) else [node]
         if not all(isinstance(source, MappingNode) for source in parent.merges):
-            raise self._refuse(node, "only mappings can be merged")
+            raise self._error(node, "only mappings can be merged")

@@ -1,4 +1,5 @@
-"""Reads documents: converts each value to the expected type, and reports errors with their place.
+"""Reads documents: converts each value to the expected type, and reports errors with their
+location.
 
 A :class:`Place` is a value with its path. The value is a node of a file, or plain data, which has
 no lines. A string is taken as it is in the file: ``01`` stays ``01``. ``fields`` reads a mapping by

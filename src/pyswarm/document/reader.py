@@ -32,7 +32,7 @@ ESCAPE = re.compile(r"\\(?:u([dD][89abAB]..)\\u([dD][c-fC-F]..)|.)", re.DOTALL)
 JSON_START = re.compile(r'\s*[{\[]\s*(?:["{]|/[/*])')
 # Strings and YAML's own comments are matched only to skip them.
 JSON_COMMENT = re.compile(r""""(?:[^"\\]|\\.)*"|'[^'\n]*'|(?<!\S)#.*|(?<![\w:/*.-])(/[/*])""")
-# A pattern for the faulty line or the parser's message → what to do.
+# Hints for the user, by a pattern that matches the faulty line or the parser's message.
 HINTS = {
     r"^\s*```": "remove the lines with ```: they are Markdown, not YAML",
     r"^\s*//": "comments begin with #",

@@ -1,5 +1,5 @@
-"""Internal: the invariants, one module for each subject; ``state`` has those of stores and
-commits."""
+"""Internal: the swarm's invariants, with one module for each subject. Those of stores and commits
+are in ``state``."""
 
 from pyswarm.invariants.state import (
     Checker as Checker,
@@ -7,7 +7,7 @@ from pyswarm.invariants.state import (
     OneLeaderPerTerm as OneLeaderPerTerm,
     SameCommits as SameCommits,
     Violation as Violation,
+    check_rebuilt_reconcilers as check_rebuilt_reconcilers,
     check_settled as check_settled,
-    check_twins as check_twins,
     check_view as check_view,
 )

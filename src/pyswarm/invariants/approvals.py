@@ -1,6 +1,5 @@
-"""The rule for updates that pause for approval: until a person resumes it, an update replaces no
-more slots than its setting says. The rule does not call the code that it checks.
-"""
+"""Checks updates that pause for approval: until a user resumes it, an update replaces no more slots
+than its setting allows. The check does not call the code under test."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""The invariants of contested room: the order of the queue, kept and reserved room, and victims.
+"""Checks the scheduling of contested resources: the order of the queue, kept and reserved
+resources, and the victims of preemption.
 
-They hold after every commit. The rules are written a second time here, for services whose tasks
-need nothing but CPUs. Nodes and services that a commit changed are skipped, since the change may
-have come after the decision.
+These invariants hold after every commit. The rules are implemented a second time here, for services
+whose tasks need nothing but CPUs. Nodes and services that a commit changed are skipped, since the
+change may have come after the decision.
 """
 
 from __future__ import annotations
@@ -60,14 +61,14 @@ class _Decisions:
             if kind != "task" or new is None or new.node_id in self._changed:
                 continue
             if _holds(new) and (old is None or old.state < TaskState.ASSIGNED):
-                yield from self._placement(new, old)
+                yield from self._check_placement(new, old)
             elif old is not None and _is_active(old) and not _is_active(new) and old.node_id:
-                yield from self._stop(new, because.code)
+                yield from self._check_stop(new, because.code)
             elif _is_waiting(new) and _cpus([new]) > self._capacity(new.reserved_on, _cpus([new])):
                 yield Violation("reservations", f"{new.name} reserves a node that is too small")
             if new.move_to and old is not None and not old.move_to:
                 moves.append(new)
-        yield from self._rebalance(moves)
+        yield from self._check_rebalance(moves)
 
     # Facts
 
@@ -75,7 +76,7 @@ class _Decisions:
         service = self._view.service(task.service_id)
         return NO_POLICY if service is None else policy_of(service.spec)
 
-    def _turn(self, task: Task) -> tuple[int, float, str]:
+    def _queue_position(self, task: Task) -> tuple[int, float, str]:
         time = task.created_at if task.kept_room else task.queued_at or task.created_at
         return -self._policy(task).priority, time, task.service_name
 
@@ -83,15 +84,15 @@ class _Decisions:
         node = self._view.node(node_id) if node_id else None
         return node.description.resources.nano_cpus if node and node.description else default
 
-    def _on(self, node_id: str) -> list[Task]:
+    def _tasks_on(self, node_id: str) -> list[Task]:
         return list(filter(_holds, self._view.tasks_of_node(node_id)))
 
-    def _was(self, task: Task) -> Task | None:
+    def _previous(self, task: Task) -> Task | None:
         return self._before.get(task.id, task)
 
     def _kept_on(self, node_id: str) -> dict[str, int]:
         """Return the CPUs that waiting tasks keep on a node beside the tasks there, by task id."""
-        present = {task.id for task in self._on(node_id)}
+        present = {task.id for task in self._tasks_on(node_id)}
         return {
             task.id: room.reservations.nano_cpus
             for task in self._waiting
@@ -100,8 +101,8 @@ class _Decisions:
 
     # Placements
 
-    def _placement(self, task: Task, old: Task | None) -> Iterator[Violation]:
-        node_id, on_node = task.node_id, self._on(task.node_id)
+    def _check_placement(self, task: Task, old: Task | None) -> Iterator[Violation]:
+        node_id, on_node = task.node_id, self._tasks_on(task.node_id)
         free = self._capacity(node_id) - _cpus(on_node)
         if _cpus([task]) and free < sum(self._kept_on(node_id).values()):
             yield Violation("kept room", f"{task.name} took the room that another slot keeps")
@@ -112,18 +113,22 @@ class _Decisions:
         is_returning = may_have_kept_room if old is None else old.kept_room is not None
         if is_returning or task.takes_over or not _cpus([task]):
             return
-        turn = self._turn(task)
+        turn = self._queue_position(task)
         if self._policy(task).is_gang:  # it is placed as a whole, at the turn of its oldest slot
-            siblings = map(self._was, self._view.tasks_of_service(task.service_id))
-            turn = min([turn, *(self._turn(one) for one in siblings if one and _is_waiting(one))])
+            siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
+            turn = min(
+                [turn, *(self._queue_position(one) for one in siblings if one and _is_waiting(one))]
+            )
         for other in self._waiting:
-            was = self._was(other)
+            was = self._previous(other)
             if was is None or not _is_waiting(was) or other.service_id in self._changed:
                 continue
-            if other.service_id != task.service_id and self._turn(was) < turn:
-                yield from self._overtaking(task, other, was, free)
+            if other.service_id != task.service_id and self._queue_position(was) < turn:
+                yield from self._check_overtaking(task, other, was, free)
 
-    def _overtaking(self, task: Task, ahead: Task, was: Task, free: int) -> Iterator[Violation]:
+    def _check_overtaking(
+        self, task: Task, ahead: Task, was: Task, free: int
+    ) -> Iterator[Violation]:
         """Check a placement against a task that comes earlier in the queue and still waits."""
         need, node_id = _cpus([ahead]), task.node_id
         if ahead.reserved_on == was.reserved_on == node_id and free < need:
@@ -134,7 +139,7 @@ class _Decisions:
             yield Violation("queue order", f"{task.name} was served before {ahead.name}")
         elif (
             need <= self._capacity(node_id)
-            and all(other.job_iteration is not None for other in self._on(node_id))
+            and all(other.job_iteration is not None for other in self._tasks_on(node_id))
             and not any(other.reserved_on or other.kept_room for other in self._waiting)
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
@@ -158,14 +163,14 @@ class _Decisions:
                 for one in self._waiting
             )
             if is_ready and not (node.id in suspects or is_touched or is_set_aside):
-                has_room = _cpus([*self._on(node.id), task]) <= self._capacity(node.id)
+                has_room = _cpus([*self._tasks_on(node.id), task]) <= self._capacity(node.id)
                 if has_room and node.id not in self._changed:
                     yield Violation("failing nodes", f"{task.name} returned to where it fails")
                     return
 
     # Tasks that are stopped
 
-    def _stop(self, task: Task, code: str) -> Iterator[Violation]:
+    def _check_stop(self, task: Task, code: str) -> Iterator[Violation]:
         policy = self._policy(task)
         successors = [
             other
@@ -173,11 +178,11 @@ class _Decisions:
             if (other.service_id, other.slot) == (task.service_id, task.slot)
         ]
         if code in ("task-ended", "update-old-task") and successors:
-            yield from self._handover(task, successors[0], code)
+            yield from self._check_handover(task, successors[0], code)
         elif code == "evicted" and task.err.startswith("preempted by ") and not policy.is_gang:
-            yield from self._victim(task)
+            yield from self._check_victim(task)
 
-    def _handover(self, task: Task, successor: Task, code: str) -> Iterator[Violation]:
+    def _check_handover(self, task: Task, successor: Task, code: str) -> Iterator[Violation]:
         """Check a slot whose task was restarted or updated, and whose successor has to wait."""
         policy, node = self._policy(task), self._view.node(task.node_id)
         if node is None or node.state is NodeState.DOWN or not _cpus([task]):
@@ -189,25 +194,30 @@ class _Decisions:
         is_outranked = any(
             policy_of(service.spec).priority > policy.priority for service in self._view.services()
         )
-        written = [one for one in self._on(task.node_id) if one.id in self._before]
+        written = [one for one in self._tasks_on(task.node_id) if one.id in self._before]
         is_shared = any(one.service_id == task.service_id and _is_active(one) for one in written)
         is_drained = node.spec.availability is Availability.DRAIN
         if successor.kept_room is None and not (is_outranked or is_drained or is_shared):
             yield Violation("kept room", f"the slot of {task.name} has lost its room")
 
-    def _victim(self, task: Task) -> Iterator[Violation]:
+    def _check_victim(self, task: Task) -> Iterator[Violation]:
         evicted = [c.new for c in self._commit.changes if c.because.code == "evicted"]
         if any(other.err != task.err for other in evicted if other is not None):
-            return  # an earlier task in the queue chose its victims without knowing of the later
+            # An earlier task in the queue chose its victims without knowing of the later one.
+            return
         kept = {one.kept_room.task_id for one in self._waiting if one.kept_room is not None}
-        staying = [one for one in self._on(task.node_id) if _is_active(one) or one.id in kept]
-        higher = (one for one in self._waiting if self._turn(one)[0] < self._turn(task)[0])
+        staying = [one for one in self._tasks_on(task.node_id) if _is_active(one) or one.id in kept]
+        higher = (
+            one
+            for one in self._waiting
+            if self._queue_position(one)[0] < self._queue_position(task)[0]
+        )
         coming = [one for one in higher if one.reserved_on == task.node_id]
         needed = _cpus([task, *staying, *coming]) + sum(self._kept_on(task.node_id).values())
         if coming and needed <= self._capacity(task.node_id):
             yield Violation("needless victim", f"{task.name} was {task.err}, which fits beside it")
 
-    def _rebalance(self, moves: list[Task]) -> Iterator[Violation]:
+    def _check_rebalance(self, moves: list[Task]) -> Iterator[Violation]:
         targets = Counter((task.service_id, task.move_to) for task in moves)
         for task in moves:
             mounts = task.spec.container.mounts if task.spec.container is not None else ()

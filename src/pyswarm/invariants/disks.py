@@ -20,7 +20,7 @@ from pyswarm.raft.message import AppendReply, VoteReply
 NAME = "promises are on disk"
 
 
-class PromisesAreOnDisk:
+class AcknowledgedStateIsDurable:
     """A member has the entries that it acknowledges, and its votes, on disk."""
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:

@@ -1,6 +1,5 @@
-"""The rules for locks: no more holders than allowed, growing tokens, grants in order of arrival,
-and no write by a former holder. The rules do not call the code that they check.
-"""
+"""Checks locks: there are no more holders than allowed, tokens increase, grants follow the order of
+arrival, and no former holder writes. The checks do not call the code under test."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Checks the rules that nodes derive from the changes of published ports and networks which they
-receive."""
+"""Checks the forwarding rules that nodes derive from the updates about published ports and
+networks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from pyswarm.store import Store
 
 @attrs.define(eq=False)
 class _NodeView:
-    """What a node knows of ports and networks since its last start, and its rules in force."""
+    """A node's view of ports and networks since its last start, and the rules that it has
+    applied."""
 
     life: int
     traffic: TrafficView = attrs.field(factory=TrafficView)
@@ -28,7 +29,7 @@ class _NodeView:
     rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
 
 
-class RulesOfNodes:
+class ForwardingRuleChecker:
     """Follows every node, and compares its rules with the store once everything has converged."""
 
     def __init__(self) -> None:
@@ -36,41 +37,41 @@ class RulesOfNodes:
 
     def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
         """Apply a change that a node received."""
-        received = self._of(host)
+        received = self._view_of(host)
         if isinstance(effect, TrafficChanged):
             received.traffic.learn(effect.news)
         else:
             touched = received.networks.learn(effect.news, full=effect.full)
             received.rules.update(overlay_rules(received.networks, host.node_id, touched))
 
-    def _of(self, host: Any) -> _NodeView:
+    def _view_of(self, host: Any) -> _NodeView:
         received = self._views.get(host.name)
         if received is None or received.life != host.life:
             received = self._views[host.name] = _NodeView(host.life)
         return received
 
-    def unlike(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
-        """Yield each difference between a node's rules and those that the store asks for."""
+    def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
+        """Yield each difference between a node's rules and those that follow from the store."""
         ports, table = _published(store), NetworkTable(store)
         for host in hosts:
             node = store.node(host.node_id)
             if node is None:
                 continue
-            received = self._of(host)
+            received = self._view_of(host)
             forwards = {
                 (str(port.protocol), port.number): sorted([one.task_id for one in forward.targets])
                 for port, forward in data_plane(received.traffic).items()
             }
             if difference := _difference(forwards, ports):
                 yield Violation("published ports", f"{host.name} has {difference}")
-            yield from _unlike(received, table, node, store)
+            yield from _network_differences(received, table, node, store)
 
 
-def _difference(there: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
+def _difference(actual: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
     """Return the first difference; "" if there is none."""
-    for key in (*wanted, *there):
-        if there.get(key) != wanted.get(key):
-            return f"{there.get(key)} for {key}, not {wanted.get(key)}"
+    for key in (*wanted, *actual):
+        if actual.get(key) != wanted.get(key):
+            return f"{actual.get(key)} for {key}, not {wanted.get(key)}"
     return ""
 
 
@@ -86,7 +87,7 @@ def _published(store: Store) -> dict[tuple[str, int], list[str]]:
     }
 
 
-def _unlike(
+def _network_differences(
     received: _NodeView, table: NetworkTable, node: Node, store: Store
 ) -> Iterator[Violation]:
     anew = NetworksView()

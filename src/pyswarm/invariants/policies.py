@@ -24,11 +24,11 @@ def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:
         if task is None or service is None or task.node_id in changed:
             continue
         if _is_placement(change):
-            yield from _sticky(view, commit, service, task)
+            yield from _check_sticky(view, commit, service, task)
             if service.id not in changed:
-                yield from _placement(view, service, task)
+                yield from _check_placement(view, service, task)
         elif change.because.code == "evicted" and service.id not in changed:
-            yield from _preemption(view, service, task, changed)
+            yield from _check_preemption(view, service, task, changed)
 
 
 def _is_placement(change: Change) -> bool:
@@ -42,7 +42,7 @@ def _is_active(task: Task) -> bool:
     return task.desired_state <= TaskState.COMPLETE
 
 
-def _placement(view: Reader, service: Service, task: Task) -> Iterator[Violation]:
+def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Violation]:
     policy, node = policy_of(service.spec), view.node(task.node_id)
     if node is None:
         return
@@ -55,7 +55,9 @@ def _placement(view: Reader, service: Service, task: Task) -> Iterator[Violation
         )
 
 
-def _sticky(view: Reader, commit: Commit, service: Service, task: Task) -> Iterator[Violation]:
+def _check_sticky(
+    view: Reader, commit: Commit, service: Service, task: Task
+) -> Iterator[Violation]:
     before = next((one.old for one in commit.changes if one.id == service.id), service)
     homes = before.slot_nodes if before is not None and before.spec is service.spec else ()
     home = homes[task.slot - 1] if 0 < task.slot <= len(homes) else ""
@@ -63,7 +65,7 @@ def _sticky(view: Reader, commit: Commit, service: Service, task: Task) -> Itera
         yield Violation("sticky slots", f"{task.name} did not return to its node")
 
 
-def _preemption(
+def _check_preemption(
     view: Reader, service: Service, task: Task, changed: set[str]
 ) -> Iterator[Violation]:
     winner = view.by_name("service", task.err.removeprefix("preempted by "))

@@ -1,6 +1,5 @@
-"""The rules for jobs that are due every minute: no minute has two runs, none is forgotten, and runs
-overlap only if the job allows it. The rules do not call the code that they check.
-"""
+"""Checks jobs that are due every minute: no minute has two runs, no run is forgotten, and runs
+overlap only if the job allows it. The checks do not call the code under test."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ _CARRIED_OUT = ("schedule-due", "schedule-busy", "schedule-late")
 class _Job:
     schedule: str
     began: float  # the time from which the schedule holds
-    until: float  # the time up to which it was carried out
+    until: float  # the time up to which it was processed
     runs: int = 0
     last: int = 0  # the last minute with a run
     missed: int = 0  # how many runs had been missed when it began

@@ -138,24 +138,24 @@ class ForwardOnly:
 def check_view(view: Reader) -> list[Violation]:
     """Check the invariants of every committed store."""
     return [
-        *_addresses(view),
-        *_ports(view),
-        *_references(view),
-        *_reservations(view),
-        *_units(view),
+        *_check_addresses(view),
+        *_check_ports(view),
+        *_check_references(view),
+        *_check_reservations(view),
+        *_check_units(view),
     ]
 
 
 def check_settled(view: Reader) -> list[Violation]:
     """Check the further invariants of a store that has converged, after every node has reported."""
-    return [*check_view(view), *_slots(view), *_no_task_on_lost_nodes(view)]
+    return [*check_view(view), *_check_slots(view), *_check_lost_nodes(view)]
 
 
-def _alive(task: Task) -> bool:
+def _is_alive(task: Task) -> bool:
     return task.state <= TaskState.RUNNING
 
 
-def _addresses(view: Reader) -> Iterator[Violation]:
+def _check_addresses(view: Reader) -> Iterator[Violation]:
     """Check that no address of a network is leased twice."""
     holders: dict[tuple[str, tuple[int, int]], str] = {}
     for network_id, address, holder in _leases(view):
@@ -171,7 +171,7 @@ def _leases(view: Reader) -> Iterator[tuple[str, str, str]]:
             if vip.address:
                 yield vip.network_id, vip.address, f"service {service.id}"
     for task in view.tasks():
-        for attachment in task.networks if _alive(task) else ():
+        for attachment in task.networks if _is_alive(task) else ():
             for address in attachment.addresses:
                 yield attachment.network_id, address, f"task {task.id}"
     for node in view.nodes():
@@ -180,7 +180,7 @@ def _leases(view: Reader) -> Iterator[tuple[str, str, str]]:
                 yield attachment.network_id, address, f"node {node.id}"
 
 
-def _ports(view: Reader) -> Iterator[Violation]:
+def _check_ports(view: Reader) -> Iterator[Violation]:
     """Check that no ingress port is published twice."""
     holders: dict[tuple[str, int], str] = {}
     for service in view.services():
@@ -193,18 +193,18 @@ def _ports(view: Reader) -> Iterator[Violation]:
                 yield Violation("ports", f"{key} is published by {other} and {service.id}")
 
 
-def _references(view: Reader) -> Iterator[Violation]:
+def _check_references(view: Reader) -> Iterator[Violation]:
     """Check that tasks refer to existing nodes, unless they are orphans or ending."""
     for task in view.tasks():
-        if task.node_id and _alive(task) and view.node(task.node_id) is None:
+        if task.node_id and _is_alive(task) and view.node(task.node_id) is None:
             yield Violation("references", f"task {task.id} runs on a node that is gone")
 
 
-def _reservations(view: Reader) -> Iterator[Violation]:
+def _check_reservations(view: Reader) -> Iterator[Violation]:
     """Check that no node has promised its tasks more resources than it has."""
     promised: dict[str, list[int]] = {}
     for task in view.tasks():
-        if task.node_id and _alive(task) and task.state >= TaskState.ASSIGNED:
+        if task.node_id and _is_alive(task) and task.state >= TaskState.ASSIGNED:
             reserved = task.spec.resources.reservations
             total = promised.setdefault(task.node_id, [0, 0])
             total[0] += reserved.nano_cpus
@@ -218,11 +218,11 @@ def _reservations(view: Reader) -> Iterator[Violation]:
             yield Violation("reservations", f"node {node_id} is over-committed")
 
 
-def _units(view: Reader) -> Iterator[Violation]:
+def _check_units(view: Reader) -> Iterator[Violation]:
     """Check that the tasks that hold a unit of a generic resource hold at most all of it."""
     promised: dict[tuple[str, str, str], int] = {}
     for task in view.tasks():
-        for held in task.assigned_generic if _alive(task) else ():
+        for held in task.assigned_generic if _is_alive(task) else ():
             for name in held.names or held.numbered:
                 key = (task.node_id, held.kind, name)
                 promised[key] = promised.get(key, 0) + (held.thousandths or UNIT)
@@ -231,13 +231,13 @@ def _units(view: Reader) -> Iterator[Violation]:
             yield Violation("reservations", f"{kind} {name} of node {node_id} is over-committed")
 
 
-def _slots(view: Reader) -> Iterator[Violation]:
+def _check_slots(view: Reader) -> Iterator[Violation]:
     """Check that each slot, or each node of a global service, has one task that should run."""
     for service in view.services():
         if isinstance(service.spec.mode, Replicated):
-            yield from _replicas(view, service, service.spec.mode.replicas)
+            yield from _check_replicas(view, service, service.spec.mode.replicas)
         elif isinstance(service.spec.mode, Global):
-            yield from _one_a_node(view, service)
+            yield from _check_one_per_node(view, service)
 
 
 def wanted_tasks(view: Reader, service: Service) -> list[Task]:
@@ -253,7 +253,7 @@ def _slot_holders(view: Reader, service: Service) -> list[Task]:
     return [t for t in wanted if not (is_unplaceable(t) and (t.slot or t.node_id) in running)]
 
 
-def _replicas(view: Reader, service: Service, replicas: int) -> Iterator[Violation]:
+def _check_replicas(view: Reader, service: Service, replicas: int) -> Iterator[Violation]:
     wanted = _slot_holders(view, service)
     slots = sorted(task.slot for task in wanted)
     if len(slots) != replicas or len(dict.fromkeys(slots)) != replicas:
@@ -263,7 +263,7 @@ def _replicas(view: Reader, service: Service, replicas: int) -> Iterator[Violati
             yield Violation("slots", f"task {task.name} is {task.state}: {task.err}")
 
 
-def _one_a_node(view: Reader, service: Service) -> Iterator[Violation]:
+def _check_one_per_node(view: Reader, service: Service) -> Iterator[Violation]:
     nodes: dict[str, str] = {}
     for task in _slot_holders(view, service):
         other = nodes.setdefault(task.node_id, task.id)
@@ -271,7 +271,7 @@ def _one_a_node(view: Reader, service: Service) -> Iterator[Violation]:
             yield Violation("slots", f"{service.spec.name} has two tasks on {task.node_id}")
 
 
-def _no_task_on_lost_nodes(view: Reader) -> Iterator[Violation]:
+def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
     """Check that no task should run on a node that is down or drained, unless it stays on a drained
     one because its successor finds no place."""
     for node in view.nodes():
@@ -287,44 +287,46 @@ def _no_task_on_lost_nodes(view: Reader) -> Iterator[Violation]:
 # -- reconcilers ----------------------------------------------------------------------------
 
 
-def check_twins(store: Store, now: float, live: Iterable[Any], rng: Rng) -> list[Violation]:
+def check_rebuilt_reconcilers(
+    store: Store, now: float, live: Iterable[Any], rng: Rng
+) -> list[Violation]:
     """Check that a reconciler rebuilt from the store decides like the long-lived one.
 
     Call this when the live ones have nothing to do: then the rebuilt ones have nothing to write
     either, and no deadline that the live ones would miss. (A live one may wake for an obsolete
     deadline, and do nothing.)
     """
-    lived = list(live)
-    due = [one.wake_at() for one in lived]
-    if any(at is not None and at <= now for at in due):
+    running = list(live)
+    deadlines = [one.wake_at() for one in running]
+    if any(at is not None and at <= now for at in deadlines):
         return []
     tx = store.fork(now)
-    twins = [type(one).rebuild(store, now) for one in lived]
-    Reconcilers((twin, rng.child(type(twin).__name__)) for twin in twins).run(tx, now)
+    rebuilt = [type(one).rebuild(store, now) for one in running]
+    Reconcilers((one, rng.child(type(one).__name__)) for one in rebuilt).run(tx, now)
     found = [
         Violation(
             "twins", f"a rebuilt reconciler writes {change.kind} {change.id}: {change.because}"
         )
         for change in tx.changes()
     ]
-    for twin, at in zip(twins, due, strict=True):
-        rebuilt = twin.wake_at()
-        if rebuilt is not None and (at is None or rebuilt < at) and not found:
-            name = type(twin).__name__
-            found.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt}"))
-    return found or _leaks(lived, twins)
+    for one, at in zip(rebuilt, deadlines, strict=True):
+        rebuilt_at = one.wake_at()
+        if rebuilt_at is not None and (at is None or rebuilt_at < at) and not found:
+            name = type(one).__name__
+            found.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
+    return found or _check_leaks(running, rebuilt)
 
 
-def _leaks(live: Iterable[Any], twins: Iterable[Any]) -> list[Violation]:
+def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:
     """Compare the addresses in use with those that the store's objects have."""
     return [
-        Violation("leases", f"{one.used()} addresses are in use, {twin.used()} have a holder")
-        for one, twin in zip(live, twins, strict=True)
-        if isinstance(one, Allocator) and one.used() != twin.used()
+        Violation("leases", f"{one.used()} addresses are in use, {fresh.used()} have a holder")
+        for one, fresh in zip(live, rebuilt, strict=True)
+        if isinstance(one, Allocator) and one.used() != fresh.used()
     ]
 
 
-def unsettled_services(store: Store) -> list[str]:
+def unconverged_services(store: Store) -> list[str]:
     """Return what has not converged: updates in progress, and tasks that should run or stop."""
     found = []
     for service in store.services():

@@ -1,7 +1,8 @@
-"""The rules for services: what an update may stop, who sees a secret, and which tasks are kept.
+"""Checks the life cycle of tasks: what an update may stop, which nodes see a secret, and which
+tasks are kept.
 
-As in :mod:`.state`, the checkers watch a history, and the functions look at one store. None calls
-the code that it checks: the rules are written a second time here.
+As in :mod:`.state`, the checkers watch a history, and the functions look at one store. None of them
+calls the code under test, so the rules are implemented a second time here.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _LEFT_HALF_DONE = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 _UNDER_WAY = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
-class UpdatesTakeTheirTime:
+class UpdatesRespectSettings:
     """No update replaces more slots at once than its parallelism, and a start-first one stops no
     task before its successor runs.
 
@@ -64,9 +65,9 @@ class UpdatesTakeTheirTime:
             if change.kind == "task"
         )
         for change in commit.changes:
-            yield from self._stopped_too_early(change)
+            yield from self._check_start_first(change)
         for service_id in touched:
-            yield from self._too_many(service_id)
+            yield from self._check_parallelism(service_id)
 
     def _apply(self, change: Change) -> None:
         if change.kind == "service":
@@ -83,9 +84,9 @@ class UpdatesTakeTheirTime:
                 self._slots.setdefault(slot, {})[new.id] = new
                 self._of_service.setdefault(new.service_id, {})[slot] = None
 
-    def _too_many(self, service_id: str) -> Iterator[Violation]:
+    def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
         service = self._services.get(service_id)
-        config = _rolling(service)
+        config = _update_settings(service)
         if service is None or config is None or not config.parallelism:
             return
         busy = [
@@ -99,12 +100,12 @@ class UpdatesTakeTheirTime:
                 f"{service.spec.name}: {len(busy)} slots at once of {config.parallelism}",
             )
 
-    def _stopped_too_early(self, change: Change) -> Iterator[Violation]:
+    def _check_start_first(self, change: Change) -> Iterator[Violation]:
         old, new = change.old, change.new
         if change.kind != "task" or old is None or new is None:
             return
         service = self._services.get(new.service_id)
-        config = _rolling(service)
+        config = _update_settings(service)
         if config is None or config.order is not UpdateOrder.START_FIRST:
             return
         is_stopped = old.desired_state <= TaskState.RUNNING < new.desired_state
@@ -120,7 +121,7 @@ def _slot(task: Task) -> Slot:
     return task.service_id, task.slot, "" if task.slot else task.node_id
 
 
-def _rolling(service: Service | None) -> UpdateConfig | None:
+def _update_settings(service: Service | None) -> UpdateConfig | None:
     """Return the settings of the update in progress."""
     if service is None or service.update_status is None:
         return None
@@ -155,7 +156,7 @@ class TasksStartOnce:
                 yield Violation("tasks start once", f"{task.name} is started again on {host.name}")
 
 
-class SecretsStayHome:
+class SecretsReachOnlyTheirNodes:
     """Payloads are sent only to nodes with a task that may see them."""
 
     def __init__(self) -> None:
@@ -169,13 +170,13 @@ class SecretsStayHome:
         return ()
 
     def _check(self, addr: str, message: Assignments) -> Iterator[Violation]:
-        may = {key for task in message.tasks for key in seen_by(task)}
+        may = {key for task in message.tasks for key in visible_payloads(task)}
         for dependency in message.dependencies:
             if (dependency.kind, dependency.id) not in may:
                 yield Violation("secrets", f"{dependency.kind} {dependency.name} went to {addr}")
 
 
-def seen_by(task: Task) -> Iterator[Key]:
+def visible_payloads(task: Task) -> Iterator[Key]:
     """Yield the secrets and configs that a task may see until it has ended."""
     container = task.spec.container
     if container is None or task.state > TaskState.RUNNING:
@@ -186,21 +187,23 @@ def seen_by(task: Task) -> Iterator[Key]:
         yield "config", config.config_id
 
 
-def check_lives(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> list[Violation]:
+def check_lifecycles(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> list[Violation]:
     """Check a store that has converged. ``held`` pairs node ids with their payloads."""
-    return [*_forgotten(view, held), *_histories(view), *_specs(view)]
+    return [*_check_payloads_deleted(view, held), *_check_history_limit(view), *_check_specs(view)]
 
 
-def _forgotten(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> Iterator[Violation]:
+def _check_payloads_deleted(
+    view: Reader, held: Iterable[tuple[str, Iterable[Key]]]
+) -> Iterator[Violation]:
     """Check that nodes have deleted the payloads that none of their tasks may see."""
     for node_id, keys in held:
-        may = {key for task in view.tasks_of_node(node_id) for key in seen_by(task)}
+        may = {key for task in view.tasks_of_node(node_id) for key in visible_payloads(task)}
         for kind, id in keys:
             if (kind, id) not in may:
                 yield Violation("secrets", f"node {node_id} still has {kind} {id}")
 
 
-def _histories(view: Reader) -> Iterator[Violation]:
+def _check_history_limit(view: Reader) -> Iterator[Violation]:
     """Check that no slot keeps more tasks, with the running one, than the history limit."""
     limit = view.swarm.spec.task_history_retention_limit
     for service in view.services():
@@ -223,7 +226,7 @@ def _is_paused(view: Reader, node_id: str) -> bool:
     return node is not None and node.spec.availability is Availability.PAUSE
 
 
-def _specs(view: Reader) -> Iterator[Violation]:
+def _check_specs(view: Reader) -> Iterator[Violation]:
     """Check that every running task has its service's spec, apart from the placement."""
     for service in view.services():
         status = service.update_status

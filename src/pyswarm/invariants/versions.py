@@ -12,7 +12,7 @@ from pyswarm.model.formats import FORMAT, check_within
 from pyswarm.node import Published, SendTo
 
 
-class OldOnesCanRead:
+class OldVersionsCanRead:
     """No node of an older version receives a field that it does not know, in a commit or a message:
     it would refuse all of it."""
 

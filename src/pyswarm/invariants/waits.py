@@ -1,4 +1,5 @@
-"""The rules for services that wait for room: users learn why, and updates continue if they can."""
+"""Checks services that wait for resources: users learn the reason, and updates continue if they
+can."""
 
 from __future__ import annotations
 
@@ -19,10 +20,10 @@ from pyswarm.store import Reader
 
 
 def check_waits(view: Reader) -> Iterator[Violation]:
-    """Check a store in which nothing moves any more.
+    """Check a store in which nothing changes any more.
 
-    A wait for the service must have an outcome, and an update may only stand still for slots in
-    which it has stopped a task.
+    A wait for the service must have an outcome, and an update may only stall on slots in which it
+    has stopped a task.
     """
     for service in view.services():
         if service.job_status is not None:
@@ -30,11 +31,11 @@ def check_waits(view: Reader) -> Iterator[Violation]:
         watcher = ConvergenceWatcher(service)
         if watcher.check(view) is None:
             yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")
-        if _is_held_up(view, service):
+        if _is_stalled(view, service):
             yield Violation("stuck update", f"{service.spec.name} waits for an empty slot")
 
 
-def _is_held_up(view: Reader, service: Service) -> bool:
+def _is_stalled(view: Reader, service: Service) -> bool:
     """Return whether a stop-first update leaves old tasks running although it could stop one."""
     status = service.update_status
     if status is None or not status.state.is_under_way:

@@ -124,7 +124,7 @@ class AddressSpace:
             self._partial[low] = self._partial.get(low, 0) + 1
         self._free.remove(low, high)
 
-    def give_back(self, first: int, prefix: int) -> None:
+    def release(self, first: int, prefix: int) -> None:
         del self._starts[bisect_left(self._starts, first)]
         del self._leases[first]
         low, high = self.blocks(first, prefix)
@@ -234,7 +234,7 @@ class AddressPool:
         space = self._spaces[bits]
         if not space.holds(first, prefix):
             raise NotLeased(f"subnet {subnet} is not leased")
-        space.give_back(first, prefix)
+        space.release(first, prefix)
         self.journal.note(space.take, first, prefix)
 
     def dump(self) -> bytes:
@@ -289,5 +289,5 @@ class AddressPool:
 
     def _take(self, space: AddressSpace, first: int, prefix: int) -> str:
         space.take(first, prefix)
-        self.journal.note(space.give_back, first, prefix)
+        self.journal.note(space.release, first, prefix)
         return format_cidr(space.bits, first, prefix)

@@ -35,7 +35,7 @@ class Holder:
 
 @attrs.frozen
 class PortLease:
-    """A leased port. ``dynamic``: the swarm chose it."""
+    """A leased port. ``dynamic`` means that the swarm chose its number."""
 
     protocol: str
     port: int
@@ -84,7 +84,7 @@ class PortAllocator:
         Raises:
             NotLeased: it is not leased.
         """
-        if not self._serial(protocol).give_back(port):
+        if not self._serial(protocol).release(port):
             raise NotLeased(f"port {port}/{protocol} is not leased")
         lease = self._leases.pop((protocol, port))
         self.journal.note(self._leases.__setitem__, (protocol, port), lease)

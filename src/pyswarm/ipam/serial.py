@@ -25,7 +25,7 @@ _FULL = (1 << CHUNK) - 1
 class Serial:
     """Allocates the numbers of a window ``[low, high)`` serially, and any number on request."""
 
-    __slots__ = ("_count", "available", "_cursor", "_journal", "_open", "_taken", "high", "low")
+    __slots__ = ("_count", "_cursor", "_journal", "_open", "_taken", "available", "high", "low")
 
     def __init__(self, low: int, high: int, journal: Journal | None = None) -> None:
         assert 0 <= low <= high
@@ -72,7 +72,7 @@ class Serial:
         self._journal.note(self._clear, number)
         return True
 
-    def give_back(self, number: int) -> bool:
+    def release(self, number: int) -> bool:
         """Free a number; False if it was not allocated."""
         if number not in self:
             return False

@@ -98,7 +98,7 @@ class Subnet:
             NotLeased: it is not leased, or is the gateway, which belongs to the subnet.
         """
         offset = self._offset(address)
-        if offset in self._fixed or not self._serial.give_back(offset):
+        if offset in self._fixed or not self._serial.release(offset):
             raise NotLeased(f"address {address} of {self.cidr} is not leased")
 
     def restore(self, addresses: Iterable[str]) -> None:

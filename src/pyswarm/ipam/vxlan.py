@@ -51,7 +51,7 @@ class VxlanIds:
         Raises:
             NotLeased: it is not leased.
         """
-        if vxlan_id < 0 or not self._serial.give_back(vxlan_id):
+        if vxlan_id < 0 or not self._serial.release(vxlan_id):
             raise NotLeased(f"VXLAN id {vxlan_id} is not leased")
 
     def restore(self, vxlan_ids: Iterable[int]) -> None:

@@ -84,7 +84,7 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
     holders = names.find(asker.networks, name)
     if not holders and name.startswith(TASKS):
         services = names.find(asker.networks, name.removeprefix(TASKS))
-        if not any(isinstance(one.who, NetworkService) for one in services):
+        if not any(isinstance(one.member_or_service, NetworkService) for one in services):
             return None
         holders = [NameOwner(one.network, task) for one in services for task in one.tasks]
     elif not holders:
@@ -109,9 +109,9 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     more: list[Record] = []
     found = names.find(asker.networks, service.removeprefix(TASKS))
     for holder in found:
-        if not isinstance(holder.who, NetworkService):
+        if not isinstance(holder.member_or_service, NetworkService):
             continue
-        for one in holder.who.ports:
+        for one in holder.member_or_service.ports:
             is_meant = port in (f"_{one.name.lower()}", f"_{one.target_port}")
             if is_meant and protocol == f"_{one.protocol}":
                 for target, at in _targets(holder, service):
@@ -122,8 +122,8 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
 
 def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     """Return the names that answer for a service, each with its owner."""
-    assert isinstance(service.who, NetworkService)
-    if service.who.address and not name.startswith(TASKS):
+    assert isinstance(service.member_or_service, NetworkService)
+    if service.member_or_service.address and not name.startswith(TASKS):
         return [(name, service)]
     return [(one.name.lower(), NameOwner(service.network, one)) for one in service.tasks]
 

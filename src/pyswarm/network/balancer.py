@@ -21,15 +21,16 @@ class Balancer:
         rng: Rng | None = None,
         resting_nodes: dict[str, float] | None = None,
     ) -> None:
-        self._resting_nodes = {} if resting_nodes is None else resting_nodes
+        self._node_cooldowns = {} if resting_nodes is None else resting_nodes
         """The end of each unreachable node's cooldown. The balancers of one node share it."""
         self._rng = rng
         """Chooses each new target's place in the round; without it, a target is added last. All
-        nodes learn of tasks in the same order, and must not all send their next client to one."""
+        nodes learn of tasks in the same order, and must not all send their next client to the same
+        one."""
         self._targets: dict[str, Target] = {}
         self._counts: dict[str, int] = {}
         """Includes former targets until their last connection has ended."""
-        self._resting: dict[str, float] = {}  # task → end of its cooldown
+        self._cooldowns: dict[str, float] = {}  # task → end of its cooldown
         self.use(targets)
 
     def use(self, targets: Iterable[Target]) -> None:
@@ -53,10 +54,10 @@ class Balancer:
 
     def choose(self, without: Collection[str] = (), now: float = 0.0) -> Target | None:
         """Return the next target and count a connection to it. ``without`` names tasks to skip."""
-        if self._resting:
-            self._resting = {id: until for id, until in self._resting.items() if until > now}
-        resting: Collection[str] = self._resting
-        if nodes := self._resting_nodes:
+        if self._cooldowns:
+            self._cooldowns = {id: until for id, until in self._cooldowns.items() if until > now}
+        resting: Collection[str] = self._cooldowns
+        if nodes := self._node_cooldowns:
             for id in [id for id, until in nodes.items() if until <= now]:
                 del nodes[id]
             resting = {*resting, *(id for id, one in self._targets.items() if one.node_id in nodes)}
@@ -66,7 +67,7 @@ class Balancer:
         if best is None:
             return None
         target = self._targets.pop(best)
-        self._targets[best] = target  # last in turn
+        self._targets[best] = target  # move it to the end of the round
         self._counts[best] = fewest + 1
         return target
 
@@ -80,11 +81,11 @@ class Balancer:
 
     def rest(self, task_id: str, until: float) -> None:
         """Prefer other tasks until then, since this one could not be reached."""
-        self._resting[task_id] = until
+        self._cooldowns[task_id] = until
 
     def rest_node(self, node_id: str, until: float) -> None:
         """Prefer the tasks of other nodes until then, since this node did not answer."""
-        self._resting_nodes[node_id] = until
+        self._node_cooldowns[node_id] = until
 
     def ended(self, task_id: str) -> None:
         """Record that a connection to this task has ended or could not be opened."""

@@ -24,36 +24,38 @@ class NameOwner:
     """The owner of a name: a service or a task on one network."""
 
     network: NetworkView
-    who: NetworkService | NetworkMember
+    member_or_service: NetworkService | NetworkMember
 
     @property
     def name(self) -> str:
         """The owner's main name, with the network's name appended."""
-        return f"{self.who.name}.{self.network.network.spec.name}".lower()
+        return f"{self.member_or_service.name}.{self.network.network.spec.name}".lower()
 
     @property
     def is_service(self) -> bool:
         """Whether the owner is a service."""
-        return isinstance(self.who, NetworkService)
+        return isinstance(self.member_or_service, NetworkService)
 
     @property
     def has_virtual_ip(self) -> bool:
         """Whether the owner is a service with a virtual IP, which lasts as long as the service."""
-        return isinstance(self.who, NetworkService) and bool(self.who.address)
+        return isinstance(self.member_or_service, NetworkService) and bool(
+            self.member_or_service.address
+        )
 
     @property
     def tasks(self) -> list[NetworkMember]:
         """The task itself, or the service's tasks that take traffic."""
-        if isinstance(self.who, NetworkMember):
-            return [self.who]
-        found = self.network.tasks_of(self.who.service_id)
+        if isinstance(self.member_or_service, NetworkMember):
+            return [self.member_or_service]
+        found = self.network.tasks_of(self.member_or_service.service_id)
         return self.network.reached([one for one in found if one.takes_traffic])
 
     @property
     def addresses(self) -> list[str]:
         """The addresses that the name resolves to: a service's virtual IP, else its tasks'."""
-        if isinstance(self.who, NetworkService) and self.who.address:
-            return [self.who.address]
+        if isinstance(self.member_or_service, NetworkService) and self.member_or_service.address:
+            return [self.member_or_service.address]
         return [address for one in self.tasks for address in one.addresses]
 
 
@@ -76,21 +78,21 @@ class Names:
         """Return the owners of ``name`` (in lower case) on the first of ``networks`` that knows it;
         ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
-        having = (self._having(id, name) for id in networks)
+        having = (self._owners_of(id, name) for id in networks)
         found = next((one for one in having if one), ())
         if not found:
             for id in networks:
                 network = self.view.networks.get(id)
                 end = f".{network.network.spec.name.lower()}" if network is not None else ""
                 if end and name.endswith(end):
-                    found = found or self._having(id, name.removesuffix(end))
+                    found = found or self._owners_of(id, name.removesuffix(end))
         chosen = [one for one in found if one[1] == "service"] or found
         holders = [self._holder(one) for one in chosen]
         return [one for one in holders if one is not None]
 
     def has(self, networks: Iterable[str], name: str) -> bool:
         """Return whether ``name`` exists, exactly as it is written, on one of these networks."""
-        return any(self._having(id, name) for id in networks)
+        return any(self._owners_of(id, name) for id in networks)
 
     def of(self, subject: Subject) -> tuple[str, ...]:
         """Return the names that a service or task had at the last :meth:`update`."""
@@ -105,7 +107,7 @@ class Names:
                     listed[name] = None
                     yield name
 
-    def _having(self, network_id: str, name: str) -> Iterable[Subject]:
+    def _owners_of(self, network_id: str, name: str) -> Iterable[Subject]:
         return self._index.get(network_id, {}).get(name, ())
 
     def _holder(self, subject: Subject) -> NameOwner | None:
@@ -138,7 +140,7 @@ class Names:
 
 def _names_of(holder: NameOwner) -> tuple[str, ...]:
     """Return the owner's names, with the reverse names of its addresses."""
-    who = holder.who
+    who = holder.member_or_service
     if isinstance(who, NetworkService):
         addresses: Sequence[str] = (who.address,) if who.address else ()
     elif who.id == who.node_id or not who.takes_traffic:

@@ -106,7 +106,7 @@ Rules: TypeAlias = Mapping[Subject, tuple[Rule, ...]]
 _ORDER = (Tunnels, Peer, Segment, OwnAddress, Neighbour, Balance)
 """Each kind of rule depends on those before it."""
 
-_BELONG = (Peer, OwnAddress, Neighbour)
+_NEED_SEGMENT = (Peer, OwnAddress, Neighbour)
 """The kinds of rules that need the network's segment on this node."""
 
 
@@ -147,7 +147,7 @@ def difference(
         known = set(new)
         for subject, rules in {**there, **wanted}.items():
             if subject[0] in segments:
-                new += [one for one in rules if isinstance(one, _BELONG) and one not in known]
+                new += [one for one in rules if isinstance(one, _NEED_SEGMENT) and one not in known]
     gone.sort(key=lambda one: -_ORDER.index(type(one)))
     new.sort(key=lambda one: _ORDER.index(type(one)))
     return gone, new

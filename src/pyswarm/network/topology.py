@@ -14,7 +14,8 @@ from pyswarm.model.objects import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 
 Subject = tuple[str, str, str]
-"""What a change concerns: (network id, ``network``, ``member`` or ``service``, id)."""
+"""The object that a change concerns, as (network id, kind, id). The kind is ``network``, ``member``
+or ``service``."""
 
 
 @attrs.define(eq=False)
@@ -25,7 +26,7 @@ class NetworkView:
     secret: bytes = attrs.field(default=b"", repr=False)
     """The secret that the network's nodes share, if it is encrypted."""
     lost: frozenset[str] = frozenset()
-    """The nodes that this node does not reach."""
+    """The nodes that are unreachable from this node."""
     services: dict[str, NetworkService] = attrs.field(factory=dict)
     members: dict[str, NetworkMember] = attrs.field(factory=dict)
     nodes: dict[str, NetworkMember] = attrs.field(factory=dict)
@@ -103,7 +104,8 @@ class NetworksView:
         return found
 
     def lose(self, lost: frozenset[str]) -> tuple[Subject, ...]:
-        """Set the nodes that this one does not reach; return the subjects that this changes."""
+        """Set the nodes that are unreachable from this one, and return the subjects that this
+        changes."""
         changed, self._lost = lost ^ self._lost, lost
         touched: dict[Subject, None] = {}
         for id, network in self.networks.items():
@@ -114,8 +116,8 @@ class NetworksView:
         return tuple(touched)
 
     def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[Subject, ...]:
-        """Apply the leader's update; return the subjects that changed. ``full``: networks that it
-        omits are removed."""
+        """Apply the leader's update; return the subjects that changed. With ``full``, networks that
+        the update omits are removed."""
         news = tuple(news)
         touched: dict[Subject, None] = {}
         if full:

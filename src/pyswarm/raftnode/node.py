@@ -78,7 +78,7 @@ from pyswarm.raftnode.statemachine import (
 )
 from pyswarm.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.storage.errors import DiskFull, WriteFailed
-from pyswarm.storage.protocol import Batch, LogStorage, PolledStorage, Timed
+from pyswarm.storage.protocol import Batch, HasSyncTimes, LogStorage, PolledStorage
 
 RETRY_SECONDS = 0.05
 """The interval between two tries while there is no leader."""
@@ -203,7 +203,7 @@ class RaftNode(Generic[R_co]):
 
     def metrics(self) -> RaftMetrics:
         """Return the status, and counts since this member started."""
-        timed = self.storage if isinstance(self.storage, Timed) else None
+        timed = self.storage if isinstance(self.storage, HasSyncTimes) else None
         return RaftMetrics(
             self.status(),
             timed.sync_times.histogram() if timed else None,

@@ -20,7 +20,7 @@ import trio
 from pyswarm.agent import Executor
 from pyswarm.agent.abilities import RestoresTasks
 from pyswarm.ca import JoinToken, RootCA
-from pyswarm.ca.authority import first_state
+from pyswarm.ca.authority import initial_state
 from pyswarm.dataplane.overlay import has_overlay_networking
 from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm.dataplane.rootless import obstacle
@@ -296,7 +296,7 @@ def new_swarm(
     root = root_ca or RootCA.create(SystemClock().realtime())
     return Swarm(
         id=new_id(Rng(_new_seed())),
-        root_ca=first_state(root),
+        root_ca=initial_state(root),
         spec=spec,
         sealing_keys=(new_sealing_key(),),
         unlock_key=UnlockKey.generate().key if spec.autolock else b"",

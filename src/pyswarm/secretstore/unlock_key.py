@@ -21,7 +21,7 @@ KEY_BYTES = 32  # AES-256
 _FORM = re.compile(r"SWMKEY-1-[A-Za-z0-9+/]{43}\Z")
 
 
-def _whole(_: object, __: object, value: bytes) -> None:
+def _check_length(_: object, __: object, value: bytes) -> None:
     if len(value) != KEY_BYTES:
         raise InvalidUnlockKey
 
@@ -30,7 +30,7 @@ def _whole(_: object, __: object, value: bytes) -> None:
 class UnlockKey:
     """A key-encryption key. Only ``text`` shows it, not ``repr`` or ``str``."""
 
-    key: bytes = attrs.field(repr=False, validator=_whole)
+    key: bytes = attrs.field(repr=False, validator=_check_length)
 
     @classmethod
     def generate(cls, entropy: Entropy = system_entropy) -> UnlockKey:

@@ -1,9 +1,9 @@
-"""Internal: the simulator: a whole swarm in virtual time, with faults from a seed.
+"""Internal: the simulator, which runs a whole swarm in virtual time, with faults drawn from a seed.
 
-``world`` runs real node machines on simulated networks, disks and executors; ``simulation`` runs
-one history (faults, recovery, convergence), ``campaign`` many of them; :mod:`pyswarm.invariants`
-has the invariants; ``recording`` replays one node; ``certificates`` simulates certificates that
-expire and are replaced, by which hosts trust each other. The same seed gives the same history,
+``world`` runs real node machines on simulated networks, disks and executors. ``simulation`` runs
+one history (faults, recovery, convergence), and ``campaign`` runs many. ``recording`` replays one
+node, and ``certificates`` simulates the expiry and renewal of the certificates by which hosts trust
+each other. The invariants are in :mod:`pyswarm.invariants`. The same seed gives the same history,
 event for event.
 """
 

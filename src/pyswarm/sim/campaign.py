@@ -12,24 +12,25 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.invariants import Violation
 from pyswarm.sim.faults import Faults
-from pyswarm.sim.simulation import History, Simulation, collecting_seldom
+from pyswarm.sim.simulation import History, Simulation, infrequent_gc
 from pyswarm.sim.workloads import Production
 
 ANY = "any"  # the workload of histories whose seed chooses everything
 KINDS = ("mixed", "life", "members", "rotations", "stacks", "timers", "placement", "capacity")
-HURRY = 4.0  # such histories are short: faults and requests are this many times as frequent
+SPEEDUP = 4.0  # such histories are short: faults and requests are this many times as frequent
 
 
 @attrs.frozen(kw_only=True)
 class Plan:
-    """What the histories of a campaign have in common."""
+    """The settings that all histories of a campaign share."""
 
     managers: int = 3
     workers: int = 5
     seconds: float = 60.0
     workload: str | Production = "mixed"
     only: tuple[str, ...] | None = None
-    """The decisions that are taken (:mod:`~pyswarm.sim.faults`); None: all."""
+    """The names of the random decisions that are taken (:mod:`~pyswarm.sim.faults`). None means
+    all."""
 
     def simulation(self, seed: int, trace: list[str] | None = None) -> Simulation:
         """Return the simulation of a seed.
@@ -44,13 +45,13 @@ class Plan:
             managers=1 + rng.below(self.managers),
             workers=rng.below(self.workers + 1),
             workload=rng.choice(KINDS),
-            faults=Faults.drawn(rng.child("faults")).hurried(HURRY),
+            faults=Faults.drawn(rng.child("faults")).hurried(SPEEDUP),
         )
-        simulation.workload.every_s /= HURRY
+        simulation.workload.every_s /= SPEEDUP
         return simulation
 
     def play(self, seed: int, trace: list[str] | None = None) -> History:
-        """Run the history of a seed. An exception of the product is a violation."""
+        """Run the history of a seed. An exception in pyswarm counts as a violation."""
         simulation = self.simulation(seed, trace)
         try:
             return simulation.run(self.seconds)
@@ -73,12 +74,17 @@ def run(
 ) -> dict[str, Any]:
     """Run ``seeds`` histories of ``seconds`` virtual seconds under faults, from seed ``first`` on.
 
-    The summary: ``seeds``, ``violations`` (each with ``seed``, ``invariant``, ``message``),
-    ``virtual_s``, ``settled_s`` (the longest that a swarm took to converge after the last fault;
-    ``settled_half_s`` and ``settled_99_s``: the median and the 99th percentile),
-    ``faults`` (how often each kind happened) and ``digest``, of all histories: the same on every
-    machine. ``on_history`` is called with each history as it ends. ``play`` runs the histories, in
-    order; by default this thread does.
+    The summary has these keys:
+
+    - ``seeds`` and ``virtual_s``;
+    - ``violations``, each with ``seed``, ``invariant`` and ``message``;
+    - ``settled_s``, ``settled_half_s`` and ``settled_99_s``: the maximum, median and 99th
+      percentile of the time that a swarm took to converge after the last fault;
+    - ``faults``: how often each kind happened;
+    - ``digest``: a hash of all histories, which is the same on every machine.
+
+    ``on_history`` is called with each history as it ends. ``play`` runs the histories in order; by
+    default they run in this thread.
     """
     plan = Plan(managers=managers, workers=workers, seconds=seconds, workload=workload, only=only)
     chosen = range(first, first + seeds)
@@ -86,7 +92,7 @@ def run(
     violations: list[dict[str, Any]] = []
     faults: dict[str, int] = {}
     virtual_s, settled = 0.0, list[float]()
-    with collecting_seldom():
+    with infrequent_gc():
         for history in play(plan, chosen) if play is not None else map(plan.play, chosen):
             digest.update(history.digest.encode())
             virtual_s += history.virtual_s

@@ -32,15 +32,15 @@ from pyswarm.store import Store
 POLL_S = 0.2
 """The interval at which a host checks its own certificate, with ticks of the usual length."""
 
-ANSWER_S = 5.0  # how long a host waits for a manager's signature
+RESPONSE_TIMEOUT_S = 5.0  # how long a host waits for a manager's signature
 EXTERNAL_MAX_S = 1.0
-EXTERNAL_FAILS = 0.2  # an external authority takes up to this long, and fails this often
+EXTERNAL_FAILURE_RATE = 0.2  # an external authority takes up to this long, and fails this often
 
 
 @attrs.frozen
 class Certificate:
-    """A simulated certificate. It chains to both ``roots``, the swarm's when it was signed. Dates
-    are seconds since the epoch."""
+    """A simulated certificate. It chains to both ``roots``, which were the swarm's current and next
+    root when it was signed. Dates are seconds since the epoch."""
 
     roots: tuple[bytes, bytes]
     issuer: TLSInfo
@@ -50,7 +50,7 @@ class Certificate:
     as_of: tuple[float, int]
 
 
-Signing = tuple[RootCAState, float, tuple[float, int]]
+SigningParameters = tuple[RootCAState, float, tuple[float, int]]
 """The root that a manager signs with, the lifetime in seconds, and the store's ``as_of``."""
 
 Answer = Callable[[Certificate | None], None]
@@ -65,9 +65,9 @@ class HostCredentials:
     trust: Trust
     renewal: Renewal
     life: int = 0
-    """The host's ``life`` at its last check."""
+    """The host's ``life`` (its count of starts and crashes) at its last check."""
     is_asking: bool = False
-    question: int = 0
+    request_number: int = 0
     """The number of the open request; answers to earlier ones are ignored."""
     renewals: int = 0
 
@@ -102,8 +102,8 @@ def newest_store(world: World) -> Store | None:
     return max(stores, key=lambda store: store.version, default=None)
 
 
-def signing(store: Store) -> Signing:
-    """Return what a manager with this store signs with."""
+def signing_parameters(store: Store) -> SigningParameters:
+    """Return the root, lifetime and store position with which a manager with this store signs."""
     return store.swarm.root_ca, store.swarm.spec.ca.node_cert_expiry, store.as_of
 
 
@@ -112,11 +112,11 @@ class Certificates:
 
     def __init__(self, world: World, root: RootCAState) -> None:
         self.refused: int = 0  # messages dropped because one host did not trust the other
-        self.strangers: dict[tuple[str, str], float] = {}
-        """(host, sender) → when the sender's certificate, though valid, led to no root that the
-        host trusts. A rotation must never cause this."""
+        self.untrusted_peers: dict[tuple[str, str], float] = {}
+        """For each (host, sender), the time at which the sender's certificate, though valid, led to
+        no root that the host trusts. A rotation must never cause this."""
         self._world = world
-        self._known: Signing = root, NODE_EXPIRY_S, (0.0, 0)
+        self._known: SigningParameters = root, NODE_EXPIRY_S, (0.0, 0)
         self._rng = world.rng.child("certificates")
         self._holders: dict[str, HostCredentials] = {}
         world.believes = self.believes
@@ -136,22 +136,22 @@ class Certificates:
     # -- called by the world
 
     def entered(self, host: SimulatedHost, role: Role) -> None:
-        """Issue the certificate that a new member received as it joined, or made itself."""
+        """Issue the first certificate of a new member."""
         looks_already = host.name in self._holders
-        certificate = self._issue(host, role, self._signed_by())
+        certificate = self._issue(host, role, self._current_signing())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
         self._holders[host.name] = HostCredentials(certificate, trust, renewal, host.life + 1)
         if not looks_already:
-            self._look(host)
+            self._poll(host)
 
-    def _signed_by(self) -> Signing:
-        """Return what the manager with the newest store signs with. All managers may be down when
-        an answer arrives: then it is what the last one signed with."""
+    def _current_signing(self) -> SigningParameters:
+        """Return the signing parameters of the manager with the newest store. If all managers are
+        down when an answer arrives, return the last known ones."""
         store = newest_store(self._world)
         if store is not None:
-            self._known = signing(store)
+            self._known = signing_parameters(store)
         return self._known
 
     def believes(self, host: SimulatedHost, sender: SimulatedHost) -> bool:
@@ -163,7 +163,7 @@ class Certificates:
         is_known = any(root and root in trusted for root in certificate.roots)
         is_valid = certificate.not_before <= self._now(host) <= certificate.not_after
         if is_valid and not is_known:
-            self.strangers[host.name, sender.name] = self._world.now
+            self.untrusted_peers[host.name, sender.name] = self._world.now
         self.refused += not (is_known and is_valid)
         return is_known and is_valid
 
@@ -186,13 +186,13 @@ class Certificates:
     def _now(self, host: SimulatedHost) -> float:
         return EPOCH_S + self._world.now + host.clock_skew_s
 
-    def _look(self, host: SimulatedHost) -> None:
-        self._world.at(POLL_S * self._world.pace, lambda: self._look(host))
+    def _poll(self, host: SimulatedHost) -> None:
+        self._world.at(POLL_S * self._world.pace, lambda: self._poll(host))
         machine, holder = host.machine, self._holders[host.name]
         if machine is None:
             return
         if holder.life != host.life:
-            self._plan_anew(host, holder)
+            self._reschedule(host, holder)
         if machine.agent.trust.root:
             holder.trust = holder.trust.told(machine.agent.trust)
         tls = self.certified(host)
@@ -207,10 +207,10 @@ class Certificates:
             pause = FORCED_RENEWAL_DELAY_S if forced else 0.0
             self._world.at(pause, lambda: self._renew(host, holder, forced))
 
-    def _plan_anew(self, host: SimulatedHost, holder: HostCredentials) -> None:
+    def _reschedule(self, host: SimulatedHost, holder: HostCredentials) -> None:
         """Plan the renewals of a restarted node, and ignore answers to its earlier requests."""
         holder.life, holder.is_asking = host.life, False
-        holder.question += 1
+        holder.request_number += 1
         holder.renewal = Renewal(self._rng.child(f"renewal {host.name} {host.life}"))
         certificate = holder.certificate
         holder.renewal.issued(certificate.not_before, certificate.not_after)
@@ -235,9 +235,9 @@ class Certificates:
             signers: Sequence[str] = (host.addr,)
         else:
             signers = [one.addr for one in machine.managers if one.addr != host.addr]
-        self._ask(host, holder, signers, forced)
+        self._request_certificate(host, holder, signers, forced)
 
-    def _ask(
+    def _request_certificate(
         self, host: SimulatedHost, holder: HostCredentials, signers: Sequence[str], forced: bool
     ) -> None:
         if not signers:
@@ -245,23 +245,23 @@ class Certificates:
             holder.renewal.failed(self._now(host), forced=forced)
             return
         first, *others = signers
-        holder.question += 1
-        number = holder.question
+        holder.request_number += 1
+        number = holder.request_number
 
         def received(certificate: Certificate | None) -> None:
-            if holder.question != number or holder.life != host.life:
+            if holder.request_number != number or holder.life != host.life:
                 return
-            holder.question += 1
+            holder.request_number += 1
             if certificate is None or not self._may_adopt(host, holder, certificate):
-                self._ask(host, holder, others, forced)
+                self._request_certificate(host, holder, others, forced)
             else:
                 holder.is_asking = False
                 holder.certificate = certificate
                 holder.renewals += 1
                 holder.renewal.issued(certificate.not_before, certificate.not_after)
 
-        self._world.at(ANSWER_S, lambda: received(None))
-        self._have_signed(host, first, received)
+        self._world.at(RESPONSE_TIMEOUT_S, lambda: received(None))
+        self._request_signature(host, first, received)
 
     @staticmethod
     def _may_adopt(host: SimulatedHost, holder: HostCredentials, certificate: Certificate) -> bool:
@@ -272,18 +272,18 @@ class Certificates:
 
     # -- each manager's registrar
 
-    def _have_signed(self, host: SimulatedHost, addr: str, answer: Answer) -> None:
+    def _request_signature(self, host: SimulatedHost, addr: str, answer: Answer) -> None:
         """Ask the manager at ``addr`` to sign; it may refuse, fail, or never answer."""
         world, signer = self._world, self._world.host_at(addr)
         if signer is None:
             return
 
         def reply(certificate: Certificate | None) -> None:
-            self._carry(signer, host, lambda: answer(certificate))
+            self._deliver(signer, host, lambda: answer(certificate))
 
         def arrived() -> None:
             machine = signer.machine
-            if machine is None or not (host is signer or self._know_each_other(host, signer)):
+            if machine is None or not (host is signer or self._trust_each_other(host, signer)):
                 return
             if machine.manager is None:
                 reply(None)
@@ -297,30 +297,32 @@ class Certificates:
             else:
                 self._sign(host, machine.store, reply)
 
-        self._carry(host, signer, arrived)
+        self._deliver(host, signer, arrived)
 
     def _sign(self, host: SimulatedHost, store: Store, reply: Answer) -> None:
         node, swarm = store.node(host.node_id), store.swarm
         if node is None:
             reply(None)
             return
-        self._known = signing(store)
+        self._known = signing_parameters(store)
         certificate = self._issue(host, role_for(node), self._known)
         if (swarm.root_ca.rotation or swarm.root_ca).key:
             reply(certificate)
         else:
-            fails = self._rng.chance(EXTERNAL_FAILS)
+            fails = self._rng.chance(EXTERNAL_FAILURE_RATE)
             takes = self._rng.uniform(0.0, EXTERNAL_MAX_S)
             self._world.at(takes, lambda: reply(None if fails else certificate))
 
-    def _issue(self, host: SimulatedHost, role: Role, known: Signing) -> Certificate:
+    def _issue(self, host: SimulatedHost, role: Role, known: SigningParameters) -> Certificate:
         now, (root, expiry_s, as_of) = self._now(host), known
         return Certificate(root.trusted, root.tls, role, now - BACKDATE_S, now + expiry_s, as_of)
 
-    def _know_each_other(self, one: SimulatedHost, other: SimulatedHost) -> bool:
+    def _trust_each_other(self, one: SimulatedHost, other: SimulatedHost) -> bool:
         return self.believes(one, other) and self.believes(other, one)
 
-    def _carry(self, sender: SimulatedHost, to: SimulatedHost, arrive: Callable[[], None]) -> None:
+    def _deliver(
+        self, sender: SimulatedHost, to: SimulatedHost, arrive: Callable[[], None]
+    ) -> None:
         if sender is to:
             arrive()
             return

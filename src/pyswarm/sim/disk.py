@@ -1,6 +1,6 @@
 """The simulated disk of one node: the log, and small records beside it.
 
-Small records and task records are safe as soon as they are written. While the disk is full they
+Small records and task records are durable as soon as they are written. While the disk is full they
 wait, and are written once there is room, before the log (:mod:`~pyswarm.sim.logdisk`).
 """
 
@@ -26,28 +26,28 @@ class SimulatedDisk(LogDisk):
         self._tasks: dict[str, SavedTask] = {}
 
     def crash(self) -> None:
-        """Lose power, and the records that found no room."""
+        """Simulate a power loss, which also loses the records that did not fit on the disk."""
         super().crash()
         self._unsaved.clear()
         self._unsaved_tasks.clear()
 
     def _store(self, ready: Ready, entries_max: int | None = None) -> None:
         if self._unsaved or self._unsaved_tasks:
-            self._catch_up()
+            self._write_unsaved()
         super()._store(ready, entries_max)
 
     def save(self, name: str, data: bytes | None) -> None:
         """Write or delete a small record."""
         self._unsaved[name] = data
-        self._catch_up()
+        self._write_unsaved()
 
     def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
         """Write or delete the agent's record of a task."""
         saved = None if task is None or status is None else SavedTask(task, status)
         self._unsaved_tasks[task_id] = saved
-        self._catch_up()
+        self._write_unsaved()
 
-    def _catch_up(self) -> None:
+    def _write_unsaved(self) -> None:
         """Write the records that wait for room."""
         if self.is_full:
             return

@@ -35,7 +35,7 @@ class ExecutorFaults:
     """Chance that a task cannot be prepared."""
     fails_to_start: float = 0.0
     mean_lifetime_s: float = 0.0
-    """Tasks crash by themselves after between 0 and twice this; 0: never."""
+    """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
 
 
 @attrs.define

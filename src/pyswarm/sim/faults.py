@@ -1,7 +1,7 @@
-"""The faults of a history: quantities with units, drawn from a seed.
+"""Describes the faults of a history, as quantities with units that are drawn from a seed.
 
-``Faults`` has those of one history. ``Faults.drawn(rng)`` gives each history its own mixture, some
-of them calm, so that a campaign covers combinations that nobody would think of.
+A ``Faults`` object has the faults of one history. ``Faults.drawn(rng)`` gives each history its own
+mixture, some of them mild, so that a campaign covers combinations that nobody would think of.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ class Faults:
     all_full: float = 0.2
     """Share of these events that fill the disks of all managers at once."""
     log_entries: int = 0
-    """The log is compacted after this many entries: slow followers need a snapshot; 0: the
-    default."""
+    """The log is compacted after this many entries, so that slow followers need a snapshot. 0 keeps
+    the default."""
     kill_every_s: float = 0.0
     """Mean time between two running tasks that are killed from outside."""
     clock_skew_max_s: float = 2.0

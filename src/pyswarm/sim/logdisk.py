@@ -1,8 +1,9 @@
-"""The simulated disk of one replica's log: what is synced survives a crash, the rest may be lost.
+"""The simulated disk of one replica's log. Synced data survives a crash, and other data may be
+lost.
 
-A write takes time; before its end it is neither confirmed nor safe. A crash keeps all confirmed
-writes and a random prefix of the others (the disk may be further than it has reported), perhaps
-with a part of the next one.
+A write takes time; until it ends, it is neither confirmed nor durable. A crash keeps all confirmed
+writes and a random prefix of the others (the disk may have written more than it has reported),
+perhaps with a part of the next one.
 
 A full disk refuses a write, and then every later write, until the first refused one is repeated and
 finds room.
@@ -19,7 +20,7 @@ from pyswarm.env import Rng
 from pyswarm.raft import HardState, Ready
 from pyswarm.raft.storedlog import StoredLog
 
-BETWEEN_S = 1e-6  # the interval between the answers to two writes, so that they come in order
+ANSWER_GAP_S = 1e-6  # the interval between the answers to two writes, so that they come in order
 
 
 @attrs.frozen(kw_only=True)
@@ -64,7 +65,7 @@ class LogDisk:
             takes = rng.uniform(faults.sync_min_s, faults.stall_max_s)
         else:
             takes = rng.uniform(faults.sync_min_s, faults.sync_max_s)
-        self._last_done = max(self._last_done + BETWEEN_S, now + takes)
+        self._last_done = max(self._last_done + ANSWER_GAP_S, now + takes)
         return self._last_done
 
     def done(self, ready: Ready) -> Outcome:
@@ -84,7 +85,7 @@ class LogDisk:
         return Outcome.SAFE
 
     def crash(self) -> None:
-        """Lose power: a prefix of the writes in progress survives."""
+        """Simulate a power loss. A prefix of the writes in progress survives."""
         survive = self._rng.below(len(self.pending) + 1)
         if self.is_full or self._refused is not None:
             survive = 0
@@ -111,10 +112,10 @@ class LogDisk:
 
     @property
     def last_index(self) -> int:
-        """The last index that is safe on disk."""
+        """The last index that is durable on disk."""
         return self.stored.last_index
 
     @property
     def hard_state(self) -> HardState:
-        """The term and vote that are safe on disk."""
+        """The term and vote that are durable on disk."""
         return self.stored.hard_state

@@ -1,4 +1,5 @@
-"""Shrinks a failing history: leaves out what it does not need to break the same invariant.
+"""Shrinks a failing history by leaving out everything that is not needed to break the same
+invariant.
 
 This is delta debugging (Zeller and Hildebrandt, 2002). Shorter histories and smaller swarms are
 tried first, then histories without parts of their decisions, from halves down to single ones.

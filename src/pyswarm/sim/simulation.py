@@ -1,4 +1,4 @@
-"""One history from a seed: a swarm under a workload and faults, which must then converge.
+"""Runs one history from a seed: a swarm under a workload and faults, which must then converge.
 
 First it tests *safety*: no invariant may break while messages are lost and machines crash. Then
 *liveness*: the faults end, all nodes start again, and within a bounded virtual time every service
@@ -16,15 +16,15 @@ import attrs
 
 from pyswarm.agent import NetworksChanged, TrafficChanged
 from pyswarm.env import Rng
-from pyswarm.invariants.network_rules import RulesOfNodes
+from pyswarm.invariants.network_rules import ForwardingRuleChecker
 from pyswarm.invariants.state import (
     Violation,
+    check_rebuilt_reconcilers,
     check_settled,
-    check_twins,
     check_view,
-    unsettled_services,
+    unconverged_services,
 )
-from pyswarm.invariants.tasks import check_lives
+from pyswarm.invariants.tasks import check_lifecycles
 from pyswarm.invariants.waits import check_waits
 from pyswarm.invariants.watch import checkers_by_effect
 from pyswarm.machine import Effect
@@ -60,19 +60,19 @@ CONVERGE_MAX_S = 240.0
 30 s, then tasks of lost nodes are replaced, and an update monitors each of 8 slots for a second."""
 
 REPAIR_EVERY_S = 2.0
-"""The interval at which the simulated users repair what cannot converge."""
+"""The interval at which the simulated users repair services that cannot converge."""
 
 CATCH_UP_MAX_S = 20.0
 """How long a follower may lag without faults."""
 
-VIEW_EVERY_S = 2.0
+STORE_CHECK_S = 2.0
 """The interval at which the leader's whole store is checked."""
 
-TWINS_EVERY = 2
+REBUILD_CHECK_EVERY = 2
 """One in this many of these checks also compares the leader's reconcilers with rebuilt ones. The
-seed decides which one, so that many seeds cover all moments."""
+seed decides which checks do, so that many seeds cover all moments."""
 
-SETTLED_EVERY_S = 0.25
+CONVERGENCE_CHECK_S = 0.25
 """The interval at which convergence is checked."""
 
 VIOLATIONS_MAX = 20
@@ -100,15 +100,11 @@ WORKLOADS: dict[str, type[Workload]] = {
     "objects": ObjectWorkload,
     "replicas": ReplicaWorkload,
 }
-"""What the simulated users do: a little of everything, service life cycles, members that join and
-leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
-wait for approval, services that choose their neighbours, services that do not fit, specs of
-megabytes, transactions on an application's objects, or a platform that deploys and scales replicas.
-"""
+"""The workloads by name. Each simulates one kind of use, and is described in its module."""
 
 
 @contextmanager
-def collecting_seldom() -> Iterator[None]:
+def infrequent_gc() -> Iterator[None]:
     """Run the garbage collector only once in :data:`COLLECT_EVERY` new objects."""
     before = gc.get_threshold()
     gc.set_threshold(COLLECT_EVERY, *before[1:])
@@ -136,7 +132,7 @@ class History:
 
 
 class Simulation:
-    """Runs a history: all of it with ``run``, or its phases one by one."""
+    """Runs one history. Call ``run`` for all of it, or the methods of its phases one by one."""
 
     def __init__(
         self,
@@ -174,7 +170,7 @@ class Simulation:
         if isinstance(workload, Production) and isinstance(self.workload, ProductionWorkload):
             self.workload.production = workload
         self._rng = rng.child("adversary")
-        self._rules = RulesOfNodes()
+        self._rules = ForwardingRuleChecker()
         self._checkers = checkers_by_effect(self.world.host_at)
         self._trace = trace
         self._texts: dict[int, tuple[object, str]] = {}
@@ -186,7 +182,7 @@ class Simulation:
             self._add_hosts(managers + workers)
         self._managers = managers
         self._sample_at = 0.0
-        self._looks = seed
+        self._store_checks = seed
 
     def _add_hosts(self, number: int) -> None:
         """Add the first hosts. The first one has the oldest version, which all others can join."""
@@ -203,7 +199,7 @@ class Simulation:
 
     def run(self, seconds: float = 60.0) -> History:
         """Form the swarm, run ``seconds`` of faults, end them, and wait for convergence."""
-        with collecting_seldom():
+        with infrequent_gc():
             if self.form():
                 self.suffer(self.setting.lasts_s or seconds)
                 self.heal()
@@ -256,7 +252,7 @@ class Simulation:
         self._every(faults.disk_full_every_s, "full-disk", self._fill_disks)
         if faults.old:
             self._every(faults.upgrade_every_s, "upgrade", self._upgrade_one)
-        self._look()
+        self._check_store()
         self.world.run(seconds)
 
     def heal(self) -> None:
@@ -286,41 +282,43 @@ class Simulation:
         """Check that everything converges to what the users asked for, and stays so."""
         pace = self.world.pace
         healed_at = self.world.now
-        settled = self.world.run_until(self._is_settled, CONVERGE_MAX_S * pace)
+        settled = self.world.run_until(self._has_converged, CONVERGE_MAX_S * pace)
         self._settled_s = (self.world.now - healed_at) / pace
         self._check_workload()
         if not settled:
-            self._violated(Violation("convergence", self._why_unsettled()))
+            self._violated(Violation("convergence", self._describe_unconverged()))
             return
         leader = self.world.leader()
         assert leader is not None and leader.machine is not None
-        self._check_twins(leader)
+        self._check_rebuilt_reconcilers(leader)
         self._check_lifecycles(leader)
         version = leader.machine.store.version
         store = leader.machine.store
-        if not self.world.run_until(lambda: self._all_hold(version, store), CATCH_UP_MAX_S * pace):
+        if not self.world.run_until(
+            lambda: self._all_have_version(version, store), CATCH_UP_MAX_S * pace
+        ):
             self._violated(Violation("convergence", f"a manager never held version {version}"))
         self._check_members(leader)
 
     def _check_lifecycles(self, leader: SimulatedHost) -> None:
-        """Check what nodes hold, and what services wait for. Agents make up for lost messages after
-        their next heartbeat."""
+        """Check the secrets and configs that nodes hold, and the reasons why services wait. Agents
+        recover from lost messages after their next heartbeat."""
 
         def found() -> Iterator[Violation]:
             assert leader.machine is not None
             store = leader.machine.store
-            yield from check_lives(store, self._held())
+            yield from check_lifecycles(store, self._held_payloads())
             yield from check_waits(store)
-            yield from self._rules.unlike(store, self.world.up())
+            yield from self._rules.differences(store, self.world.up())
 
         latest = self.world.now + CATCH_UP_MAX_S * self.world.pace
         while self.world.now < latest and next(found(), None) is not None:
-            self.world.run(SETTLED_EVERY_S * self.world.pace)  # the check is slow
+            self.world.run(CONVERGENCE_CHECK_S * self.world.pace)  # the check is slow
         if self.world.now >= latest:
             for violation in found():
                 self._violated(violation)
 
-    def _held(self) -> list[tuple[str, tuple[tuple[str, str], ...]]]:
+    def _held_payloads(self) -> list[tuple[str, tuple[tuple[str, str], ...]]]:
         """Return the secrets and configs that each node holds now."""
         return [
             (host.node_id, host.machine.agent.payloads())
@@ -328,7 +326,7 @@ class Simulation:
             if host.machine is not None
         ]
 
-    def _all_hold(self, version: int, store: Store) -> bool:
+    def _all_have_version(self, version: int, store: Store) -> bool:
         """Return whether every manager has ``version``, except those removed while isolated."""
         members = [host for host in self.world.managers() if store.node(host.node_id) is not None]
         machines = [host.machine for host in members if host.machine is not None]
@@ -355,10 +353,10 @@ class Simulation:
     _repair_at = 0.0
     _settled_s = 0.0
 
-    def _is_settled(self) -> bool:
+    def _has_converged(self) -> bool:
         if self._sample_at > self.world.now:
             return False
-        self._sample_at = self.world.now + SETTLED_EVERY_S * self.world.pace
+        self._sample_at = self.world.now + CONVERGENCE_CHECK_S * self.world.pace
         leader = self.world.leader()
         if leader is None or leader.machine is None or leader.machine.manager is None:
             return False
@@ -370,13 +368,13 @@ class Simulation:
             self._repair_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
         return not (
-            unsettled_services(store)
-            or self._unsettled_nodes(leader)
+            unconverged_services(store)
+            or self._unconverged_nodes(leader)
             or check_settled(store)
             or self.workload.unsettled(store)
         )
 
-    def _unsettled_nodes(self, leader: SimulatedHost) -> list[str]:
+    def _unconverged_nodes(self, leader: SimulatedHost) -> list[str]:
         """Return the hosts that lack a session, and the nodes that lack the wanted role."""
         assert leader.machine is not None and leader.machine.manager is not None
         manager, store = leader.machine.manager, leader.machine.store
@@ -400,11 +398,11 @@ class Simulation:
                 found.append(f"{node.hostname} should be a {node.spec.desired_role}")
         return found
 
-    def _why_unsettled(self) -> str:
+    def _describe_unconverged(self) -> str:
         leader = self.world.leader()
         if leader is None or leader.machine is None:
             return f"no leader within {CONVERGE_MAX_S * self.world.pace:g} s"
-        reasons = unsettled_services(leader.machine.store) + self._unsettled_nodes(leader)
+        reasons = unconverged_services(leader.machine.store) + self._unconverged_nodes(leader)
         reasons += [str(one) for one in check_settled(leader.machine.store)]
         reasons += self.workload.unsettled(leader.machine.store)
         return "; ".join(reasons[:5])
@@ -425,13 +423,13 @@ class Simulation:
                 Violation("durability", f"version {last} was confirmed, {store.version} is left")
             )
 
-    def _check_twins(self, leader: SimulatedHost) -> None:
+    def _check_rebuilt_reconcilers(self, leader: SimulatedHost) -> None:
         assert leader.machine is not None and leader.machine.manager is not None
         leadership = leader.machine.manager.leadership
         if leadership is None or not leadership.is_idle:
             return
         now = leadership.clock.at(self.world.local(leader))
-        for violation in check_twins(
+        for violation in check_rebuilt_reconcilers(
             leader.machine.store, now, leadership.reconcilers, self._rng.child("twins")
         ):
             self._violated(violation)
@@ -442,17 +440,17 @@ class Simulation:
         """Repeat ``act`` every ``mean_s`` seconds on average, until the faults end."""
         decisions, times = self.world.decisions, self._rng.child(f"when {kind}")
 
-        def happen() -> None:
+        def fire() -> None:
             if not self._calm:
                 rng = decisions.take(kind)
                 if rng is not None:
                     self._rng = rng
                     act()
-                self.world.at(2 * mean_s * times.random(), happen)
+                self.world.at(2 * mean_s * times.random(), fire)
 
         if mean_s:
             mean_s *= self.world.pace
-            self.world.at(2 * mean_s * times.random(), happen)
+            self.world.at(2 * mean_s * times.random(), fire)
 
     def _crash_one(self) -> None:
         hosts = [host for host in self.world.hosts.values() if host.is_up]
@@ -537,20 +535,20 @@ class Simulation:
     def _count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
-    # -- watching ---------------------------------------------------------------------------
+    # -- checking invariants
 
-    def _look(self) -> None:
+    def _check_store(self) -> None:
         """Check the whole of the leader's store, at intervals."""
         leader = self.world.leader()
         if leader is not None and leader.machine is not None:
             for violation in check_view(leader.machine.store):
                 self._violated(violation)
-            self._looks += 1
-            if self._looks % TWINS_EVERY == 0:
-                self._check_twins(leader)
+            self._store_checks += 1
+            if self._store_checks % REBUILD_CHECK_EVERY == 0:
+                self._check_rebuilt_reconcilers(leader)
         self._check_workload()
         if not self._calm:
-            self.world.at(VIEW_EVERY_S * self.world.pace, self._look)
+            self.world.at(STORE_CHECK_S * self.world.pace, self._check_store)
 
     def _check_workload(self) -> None:
         for violation in self.workload.wrong():

@@ -77,7 +77,7 @@ LOCAL_OFFSET_S = 1024.0
 
 NODE_RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 
-ONLY_OBSERVED = frozenset(
+PASSIVE_EFFECTS = frozenset(
     (Published, Observed, TrafficChanged, NetworksChanged, AgentStopped, WrapKeys)
 )
 """Effects that change nothing on a simulated host."""
@@ -100,10 +100,11 @@ class SimulatedHost:
     identity: Identity | None = None
     incarnation: int = 0
     life: int = 0
-    """Grows with every crash and start, so that no event reaches a later run of the node."""
+    """A counter that grows with every crash and start, so that no event reaches a later run of the
+    node."""
     wake_at: float | None = None
     recordings: list[Recording] = attrs.field(factory=list)
-    """One for each run of the node, if the world records."""
+    """One recording for each run of the node, if the world records."""
 
     @property
     def is_up(self) -> bool:
@@ -146,7 +147,7 @@ class World:
         self.checks_node_ids = False
         """Whether a message for one node is refused by another that has its address, as in TLS."""
         self.log_entries = 0
-        """A new swarm compacts its log after this many entries; 0: as its spec says."""
+        """A new swarm compacts its log after this many entries. 0 keeps the value of its spec."""
         self.records = records
         """Whether to keep every input and effect of every node, for :func:`~pyswarm.sim.replay`."""
         self.now: float = 0.0
@@ -162,7 +163,7 @@ class World:
         self.observers: list[Observer] = []
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
-        self._tie = count()
+        self._tie_breaker = count()
         self._by_addr: dict[str, SimulatedHost] = {}
         self._calls: dict[tuple[str, int], Done] = {}
         self._tokens = count(1)
@@ -179,7 +180,7 @@ class World:
     def at(self, delay: float, action: Callable[[], None]) -> None:
         """Schedule ``action`` in ``delay`` seconds; an infinite delay means never."""
         if delay != inf:
-            heapq.heappush(self._queue, (self.now + delay, next(self._tie), action))
+            heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), action))
 
     def run(self, seconds: float) -> None:
         """Run the events of the next ``seconds`` of virtual time."""
@@ -219,7 +220,7 @@ class World:
         self._by_addr[addr] = host
 
     def remove_host(self, host: SimulatedHost) -> None:
-        """Remove a machine with its disk, for good."""
+        """Remove a machine and its disk permanently."""
         self.wipe(host)
         self._release_address(host)
         del self.hosts[host.name]
@@ -353,7 +354,7 @@ class World:
         )
 
     def crash(self, host: SimulatedHost) -> None:
-        """Lose power: the node is gone at once, the disk keeps what was synced."""
+        """Simulate a power loss. The node is gone at once, and the disk keeps what was synced."""
         host.machine = None
         host.executor = None
         host.life += 1
@@ -363,7 +364,7 @@ class World:
             del self._calls[key]
 
     def wipe(self, host: SimulatedHost) -> None:
-        """Lose power, and the state directory: the machine may join again as a new node."""
+        """Crash a host and delete its state directory, so that it may join again as a new node."""
         self.crash(host)
         host.disk.wipe()
         host.identity = None
@@ -416,7 +417,8 @@ class World:
         return self._by_addr.get(addr)
 
     def leader(self) -> SimulatedHost | None:
-        """Return the leader: of the latest term, as an earlier leader may not know of it yet."""
+        """Return the leader of the latest term. An earlier leader may not know yet that it was
+        replaced."""
         best, best_term = None, -1
         for host in self.managers():
             assert host.machine is not None
@@ -449,7 +451,7 @@ class World:
                 observer(self.now, host, effect)
             if type(effect) is SendTo:  # most effects are
                 self._transmit(host, effect.addr, effect.message, effect.node_id)
-            elif type(effect) not in ONLY_OBSERVED:
+            elif type(effect) not in PASSIVE_EFFECTS:
                 self._perform(host, effect)
                 if host.machine is not machine:
                     return
@@ -534,7 +536,7 @@ class World:
                 self._step(sender, SessionBroken(addr))
 
         for delay in self.network.arrivals(sender.name, to.name, self.now):
-            heapq.heappush(self._queue, (self.now + delay, next(self._tie), arrive))
+            heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), arrive))
 
     def _persist(self, host: SimulatedHost, ready: Any, member_id: int) -> None:
         done_at = host.disk.write(self.now, ready)

@@ -85,7 +85,7 @@ class StateDirectory(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Write all waiting items and release the directory."""
+        """Write all queued items and release the directory."""
         ...
 
 
@@ -154,9 +154,9 @@ class FileDirectory:
 
     @staticmethod
     def wipe(path: str | os.PathLike[str]) -> None:
-        """Remove the state, readable or not, of a node that left its swarm. Blocking. The keys go
-        first, so that nobody can read what a crash in the middle leaves. Raises ``DirectoryInUse``
-        and ``WriteFailed``."""
+        """Remove the state, readable or not, of a node that left its swarm. Blocking. The keys are
+        removed first, so that nobody can read the files that remain after a crash. Raises
+        ``DirectoryInUse`` and ``WriteFailed``."""
         path, files = checked_path(path, "state_dir"), SystemFiles()
         with disk_errors("the state directory"):
             if not path.exists():
@@ -203,7 +203,7 @@ class FileDirectory:
             return "manifest" in self._files.list(self.path / "raft")
 
     def drop_log(self, done: Done | None = None) -> None:
-        """See :class:`StateDirectory`. The manifest goes last: until then this is a log with
+        """See :class:`StateDirectory`. The manifest is removed last. Until then, this is a log with
         missing parts, which cannot be opened by mistake."""
         log, self._log = self._log, None
 
@@ -238,9 +238,9 @@ class FileDirectory:
                 self._log.roll()
 
         await self._run(rewrap)
-        return await self._leave_old_keys()
+        return await self._retire_old_keys()
 
-    async def _leave_old_keys(self) -> bool:
+    async def _retire_old_keys(self) -> bool:
         """Stop using the old data keys; return whether the log still needs one."""
         if len(self.ring.ids) > 1:
             await self._run(self._move_state)
@@ -275,7 +275,7 @@ class FileDirectory:
         self._release()
 
     def close(self) -> None:
-        """Close the directory, blocking, for callers without a loop."""
+        """Close the directory and block until that is done, for callers without an event loop."""
         self.disk.close()
         self._release()
 

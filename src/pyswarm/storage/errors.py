@@ -1,4 +1,4 @@
-"""Errors of storage. All but ``WriteFailed`` leave what is on disk unchanged."""
+"""The errors of storage. All except ``WriteFailed`` leave the data on disk unchanged."""
 
 from __future__ import annotations
 

@@ -159,7 +159,7 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
     files.sync_directory(path.parent)
 
 
-def settle_file(files: Files, path: Path) -> None:
+def sync_file(files: Files, path: Path) -> None:
     """Sync a file that was read, and its directory. A killed process may have left some of the data
     only in the kernel's cache, where a reader cannot tell it from data on disk."""
     with disk_errors(str(path)):

@@ -1,8 +1,8 @@
 """One member's log and snapshots in a directory: :class:`~.protocol.LogStorage` on real files.
 
-The event loop hands batches to the disk thread, which (in ``write`` and what it calls) owns the
-files. They share nothing but the queue. After a failed write only the same batch is accepted: any
-other, submitted before the driver heard of the failure or out of order, is refused.
+The event loop hands batches to the disk thread, which owns the files. They share nothing but the
+queue. After a failed write only the same batch is accepted: any other, submitted before the driver
+learned of the failure or out of order, is refused.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import HEADER_BYTES, damaged
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.storage.errors import WriteFailed, disk_errors, read_errors
-from pyswarm.storage.files import Files, SystemFiles, replace_file, settle_file
+from pyswarm.storage.files import Files, SystemFiles, replace_file, sync_file
 from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import INSTANCE_BYTES, Batch, Done, Identity, Recovered, SyncTimes
 from pyswarm.storage.snapshots import SnapshotFiles
 from pyswarm.storage.wal import SEGMENT_BYTES, WriteAheadLog, segment_name
 from pyswarm.storage.writer import DiskThread
 
-# the file with the id that distinguishes this log from others of the same member
+# The name of the file with the id that distinguishes this log from others of the same member.
 INSTANCE = "instance"
 PROMPT_ENTRIES_MAX = 64
 PROMPT_BYTES_MAX = 32 * 1024
 """The largest batch that the loop itself may write. A larger one comes from many callers: then the
 loop should not wait for the disk, and the cost of handing over to the disk's thread is shared."""
-RECORDS_BYTES = 1024  # more than what a small batch takes in a file besides its entries' data
+RECORDS_BYTES = 1024  # an upper bound on a small batch's overhead in a file
 
 
 class FileStorage:
@@ -65,10 +65,11 @@ class FileStorage:
         self.notifies = True  # see :class:`~.protocol.PolledStorage`
         self._loaded = False
         self._keep_old = 0
-        # a snapshot that is recorded in the log, while the files that it replaces still exist
+        # A snapshot that is recorded in the log, while the files that it replaces still exist.
         self._newest: Snapshot | None = None
-        # On the thread: the first batch that was not written, and why.
-        self._refused: tuple[Batch, BaseException] | None = None
+        # The first batch that could not be written, and its error. Only the disk's thread uses
+        # this.
+        self._failed_batch: tuple[Batch, BaseException] | None = None
 
     @property
     def sync_times(self) -> SyncTimes:
@@ -104,7 +105,7 @@ class FileStorage:
         # its last entries may be acknowledged to the leader before anything is written
         if wal.segments:
             last = segment_name(wal.segments[-1].sequence)
-            settle_file(self._files, self.directory / last)
+            sync_file(self._files, self.directory / last)
         snapshot = None
         base = 0
         if wal.mark is not None:
@@ -157,7 +158,7 @@ class FileStorage:
         self.disk.run_in_slices(slices, done)
 
     async def aclose(self) -> None:
-        """Write what waits and close the log's files. The disk stays open."""
+        """Finish the queued writes and close the log's files. The disk's thread keeps running."""
         import trio
 
         closed = trio.Event()
@@ -176,8 +177,8 @@ class FileStorage:
 
     def write(self, items: list[Batch]) -> BaseException | None:
         """Write ``items`` as one group."""
-        if self._refused is not None:
-            first, error = self._refused
+        if self._failed_batch is not None:
+            first, error = self._failed_batch
             if isinstance(error, WriteFailed) or items[0] != first:
                 return error
         newest = self._newest
@@ -192,18 +193,18 @@ class FileStorage:
                 broken = WriteFailed(f"cannot write the log: {error}", outcome="unknown")
                 broken.__cause__ = error
                 error = broken
-            self._refused = (items[0], error)
+            self._failed_batch = (items[0], error)
             return error
-        self._refused = None
+        self._failed_batch = None
         self._newest = newest
         return None
 
     def tidy(self) -> None:
-        """Remove what the last snapshot replaces. This takes several syncs, and no commit waits for
-        them."""
+        """Remove the files that the last snapshot replaces. This takes several syncs, and no commit
+        waits for them."""
         newest, self._newest = self._newest, None
         if newest is not None:
-            self._clear_behind(newest)
+            self._remove_replaced_files(newest)
 
     def _save(self, snapshot: Snapshot) -> None:
         key = (snapshot.index, snapshot.term)
@@ -218,9 +219,9 @@ class FileStorage:
         finally:
             self._saving.pop(key, None)
 
-    def _clear_behind(self, snapshot: Snapshot) -> None:
-        """Remove what ``snapshot``, whose mark is on disk, replaces. What cannot be removed now is
-        removed after the next snapshot."""
+    def _remove_replaced_files(self, snapshot: Snapshot) -> None:
+        """Remove the files that ``snapshot`` replaces, once its mark is on disk. Files that cannot
+        be removed now are removed after the next snapshot."""
         key = (snapshot.index, snapshot.term)
         one_key = self.ring is None or len(self.ring.ids) == 1
         try:

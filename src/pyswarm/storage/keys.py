@@ -68,7 +68,8 @@ class FileSeal:
 
 
 class KeyRing:
-    """Data keys by id; the highest id seals. ``repr`` shows ids only."""
+    """The data keys by id. New data is encrypted with the key of the highest id. ``repr`` shows
+    only ids."""
 
     def __init__(self, path: Path, files: Files, entropy: Entropy) -> None:
         self._path = checked_path(path, "the key ring")
@@ -142,7 +143,7 @@ class KeyRing:
 
     @property
     def current_id(self) -> int:
-        """The id of the key that seals."""
+        """The id of the key that encrypts new data."""
         return next(reversed(self._keys))
 
     @property
@@ -177,7 +178,7 @@ class KeyRing:
         return newly_locked
 
     def _rotate(self, kek: UnlockKey | None, version: int) -> None:
-        """Add a new key, which seals from now on, and wrap the ring with ``kek``."""
+        """Add a new key, which encrypts new data from now on, and wrap the ring with ``kek``."""
         before = dict(self._keys)
         id = self.current_id + 1
         self._keys[id] = self._entropy(KEY_BYTES)
@@ -188,7 +189,7 @@ class KeyRing:
             raise
 
     def forget(self, needed: Collection[int]) -> None:
-        """Drop all keys except those ``needed`` and the one that seals."""
+        """Drop all keys except the ``needed`` ones and the current one."""
         keep = {id: key for id, key in self._keys.items() if id in needed or id == self.current_id}
         if len(keep) < len(self._keys):
             before, self._keys = self._keys, keep
@@ -241,7 +242,7 @@ def codec_of(ring: KeyRing | None, header: FileHeader, name: str) -> RecordCodec
 
 
 def key_check(key: bytes, salt: bytes) -> bytes:
-    """Return the check of its data key in a file's header."""
+    """Return the check value of a data key, for a file's header."""
     return hmac.digest(key, _CHECK_PURPOSE + salt, "sha256")[:KEY_CHECK_BYTES]
 
 

@@ -39,7 +39,7 @@ from pyswarm.storage.errors import (
     WrongUnlockKey,
 )
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
-from pyswarm.storage.memory import put
+from pyswarm.storage.memory import apply_changes
 from pyswarm.storage.protocol import Batch, Done, Identity, Recovered
 from pyswarm.storage.writer import DiskThread
 
@@ -71,7 +71,7 @@ class Storage(Protocol):
         ...
 
 
-class _Sealed:
+class _EncryptedStorage:
     """Encrypts the values of a :class:`Storage`. This is the disk thread's writer."""
 
     def __init__(self, storage: Storage) -> None:
@@ -184,7 +184,7 @@ class KeyValueDirectory:
     notes: tuple[str, ...] = ()
 
     def __init__(self, storage: Storage, unlock_key: UnlockKey | None = None) -> None:
-        self._sealed = _Sealed(storage)
+        self._sealed = _EncryptedStorage(storage)
         values = self._sealed.load(unlock_key)
         self._thread = DiskThread()
         submit = partial(self._thread.submit, self._sealed)
@@ -215,7 +215,9 @@ class KeyValueDirectory:
 
     async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
         """Wrap the data key with ``unlock_key``. No old key remains, so the result is False."""
-        await _finished(partial(self._thread.run, lambda: self._sealed.rewrap(unlock_key, version)))
+        await _run_and_wait(
+            partial(self._thread.run, lambda: self._sealed.rewrap(unlock_key, version))
+        )
         return False
 
     async def aclose(self) -> None:
@@ -223,7 +225,7 @@ class KeyValueDirectory:
         await self._thread.aclose()
 
 
-async def _finished(start: Callable[[Done], None]) -> None:
+async def _run_and_wait(start: Callable[[Done], None]) -> None:
     ended = trio.Event()
     errors: list[BaseException] = []
     start(error_collector(ended, errors))
@@ -248,14 +250,14 @@ class _State:
         return sorted(name for name in self._blobs if name.startswith(prefix))
 
     def save(self, name: str, data: bytes | None, done: Done | None = None) -> None:
-        put(self._blobs, {name: data})
+        apply_changes(self._blobs, {name: data})
         self._submit({STATE + name: data}, done)
 
     def delete(self, name: str, done: Done | None = None) -> None:
         self.save(name, None, done)
 
     async def flush(self) -> None:
-        await _finished(partial(self._submit, {}))
+        await _run_and_wait(partial(self._submit, {}))
 
 
 class _Log:
@@ -318,7 +320,7 @@ class _Log:
         self._submit({}, done)  # it is written with the batch that installs it
 
     async def aclose(self) -> None:
-        await _finished(partial(self._submit, {}))
+        await _run_and_wait(partial(self._submit, {}))
 
 
 def _entry_key(index: int) -> str:

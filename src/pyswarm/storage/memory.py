@@ -37,14 +37,14 @@ class Flusher:
             deliver(lambda: self.flush(queue))
 
     def flush(self, queue: list[Callable[[], None]] | None = None) -> None:
-        """Run what waits now, unless ``queue`` was dropped since."""
+        """Run the queued jobs now, unless ``queue`` was dropped since."""
         if queue is None or queue is self._queue:
             self._queue, jobs = [], self._queue
             for job in jobs:
                 job()
 
     def drop(self) -> None:
-        """Drop what waits, as a crash does."""
+        """Drop the queued jobs, as a crash does."""
         self._queue = []
 
 
@@ -62,7 +62,7 @@ class MemoryStorage:
         return f"<MemoryStorage snapshot={base} entries={len(log.entries)}>"
 
     def load(self) -> Recovered:
-        """Return what was on "disk"; later submissions of an earlier run are lost."""
+        """Return the stored log. Writes that an earlier run had not finished are lost."""
         self._flusher.drop()
         log = self._log
         return Recovered(log.hard_state, log.snapshot, tuple(log.entries))
@@ -86,7 +86,7 @@ class MemoryStorage:
         self._flusher.add(lambda: done(None))
 
     async def aclose(self) -> None:
-        """Write what waits."""
+        """Finish the queued writes."""
         await run_under_trio(trio.lowlevel.checkpoint)
         self._flusher.flush()
 
@@ -121,10 +121,10 @@ class MemoryState:
     def update(self, changes: Mapping[str, bytes | None], done: Done | None = None) -> None:
         """Save and delete (None) several names at once."""
         changes = dict(changes)
-        put(self._blobs, changes)
+        apply_changes(self._blobs, changes)
 
         def write() -> None:
-            put(self._durable, changes)
+            apply_changes(self._durable, changes)
             if done is not None:
                 done(None)
 
@@ -136,12 +136,12 @@ class MemoryState:
         self._flusher.flush()
 
     def crash(self) -> None:
-        """Drop what was not written yet, as a crash does."""
+        """Drop the unfinished writes, as a crash does."""
         self._flusher.drop()
         self._blobs = dict(self._durable)
 
 
-def put(blobs: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
+def apply_changes(blobs: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
     """Apply ``changes``; None deletes."""
     for name, data in changes.items():
         if data is None:
@@ -160,7 +160,8 @@ class MemoryDirectory:
     _logs: dict[Identity, MemoryStorage] = attrs.Factory(dict)
 
     def open(self) -> MemoryDirectory:
-        """Open the directory for a restarted node; what the last run had not written is lost."""
+        """Open the directory for a restarted node. Writes that the last run had not finished are
+        lost."""
         self.state.crash()
         self.is_open = True
         return self
@@ -200,6 +201,6 @@ class MemoryDirectory:
         return False
 
     async def aclose(self) -> None:
-        """Write what waits. The directory can be opened again."""
+        """Finish the queued writes. The directory can be opened again."""
         await self.state.flush()
         self.is_open = False

@@ -1,10 +1,10 @@
 """The interface between a replica's driver and its disk.
 
 ``submit`` never raises and does not wait for a slow disk: the answer comes through ``done``, on the
-loop that the storage was opened for, in the order of submission. ``done(None)`` says that this
+loop that the storage was opened for, in the order of submission. ``done(None)`` means that this
 batch *and all before it* are on disk. After ``done(error)`` nothing of that batch counts as
 written, and nothing else is accepted until that same batch is submitted again: batches that were
-submitted before the driver heard of the error, or out of order, fail with the same error. So the
+submitted before the driver learned of the error, or out of order, fail with the same error. So the
 driver keeps the failed batches and submits all of them again, in order (``DiskFull``: when there is
 room), or stops (``WriteFailed``).
 """
@@ -96,20 +96,21 @@ class LogStorage(Protocol):
         ...
 
     def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:
-        """Write a snapshot ahead, in slices between batches, so that none waits for it.
+        """Write a snapshot in advance. It is written in slices between batches, so that no batch
+        waits for it.
 
-        A batch that brings the same snapshot afterwards only has to mark it. From then on the
-        ``keep_old`` snapshots before it stay, with the log from the oldest of them on.
+        A later batch with the same snapshot only has to mark it as current. From then on, the
+        ``keep_old`` snapshots before it are kept, together with the log from the oldest of them on.
         """
         ...
 
     async def aclose(self) -> None:
-        """Write what waits, and stop."""
+        """Finish the queued writes, and stop."""
         ...
 
 
 @runtime_checkable
-class Timed(Protocol):
+class HasSyncTimes(Protocol):
     """A storage that measures its disk."""
 
     @property
@@ -123,8 +124,9 @@ class PolledStorage(Protocol):
     """A storage that need not wake the loop for each answer."""
 
     notifies: bool
-    """False while its user can do nothing with an answer: then ``done(None)`` waits for ``poll``.
-    Errors come at once. Call ``poll`` after setting it to True."""
+    """Whether each completed write wakes the loop. The caller sets it to False while it has no use
+    for a result, and ``done(None)`` then waits for ``poll``. Errors are always delivered at once.
+    Call ``poll`` after setting it to True."""
 
     def poll(self) -> None:
         """Deliver the available answers."""

@@ -33,7 +33,7 @@ from pyswarm.raft.records import (
     decode_header,
 )
 from pyswarm.storage.errors import WriteFailed, disk_errors
-from pyswarm.storage.files import Files, SystemFiles, close_trimmed, settle_file
+from pyswarm.storage.files import Files, SystemFiles, close_trimmed, sync_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Done
 from pyswarm.storage.writer import DiskThread
@@ -60,9 +60,9 @@ class StateFile:
         self.disk = disk
         self.notes: list[str] = []
         self._files = files or SystemFiles()
-        self._blobs: dict[str, bytes] = {}  # loop's side: the latest, on disk or not
+        self._blobs: dict[str, bytes] = {}  # the latest values, written or not; used by the loop
         self._names: list[str] = []
-        self._written: dict[str, bytes] = {}  # thread's side: what is on disk
+        self._written: dict[str, bytes] = {}  # the values on disk; used by the disk's thread
         self._live_bytes = 0
         self._generation = 0
         self._codec: RecordCodec | None = None
@@ -70,7 +70,7 @@ class StateFile:
         self._offset = 0
         self._group = 0
         self._key_id = 0
-        self._is_behind = False  # a write failed: the disk lacks something
+        self._is_behind = False  # set if a write failed, so that the disk lacks a change
         self._read()
         self._blobs = dict(self._written)
         self._names = sorted(self._blobs)
@@ -96,7 +96,7 @@ class StateFile:
                 self._account(key, blob)
         self._generation = header.sequence
         self._key_id = header.key_id
-        settle_file(self._files, self.path)
+        sync_file(self._files, self.path)
 
     # -- on the loop
 
@@ -127,7 +127,7 @@ class StateFile:
         *,
         in_order: bool = False,
     ) -> None:
-        """Save and delete (None) several names at once: on disk all of them are there, or none.
+        """Save several names atomically. A value of None deletes its name.
 
         With ``in_order`` they are on disk before anything that is submitted to the disk's thread
         afterwards, a log's batches included. Without it such batches may overtake them, since each

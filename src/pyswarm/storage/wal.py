@@ -289,7 +289,7 @@ class WriteAheadLog:
         undo = (self.hard_state, self.mark, self.terms)
         self.terms = self.terms.copy()
         try:
-            records = self.gather(batches)
+            records = self.group_records(batches)
             if records:
                 with disk_errors("the log"):
                     self.write_group(records, undo)
@@ -299,8 +299,9 @@ class WriteAheadLog:
             raise
 
     def append(self, batch: Batch) -> bool:
-        """Write the usual batch, which leaves nothing to undo: entries that continue the log in its
-        term and fit into the segment. Return False, without any effect, for another."""
+        """Write a typical batch, whose entries continue the log in its current term and fit into
+        the segment, so that nothing may have to be undone. For any other batch, return False
+        without any effect."""
         entries, terms, codec = batch.entries, self.terms, self.codec
         if not entries or batch.hard_state or batch.snapshot or codec is None:
             return False
@@ -326,7 +327,7 @@ class WriteAheadLog:
         terms.last = entries[-1].index
         return True
 
-    def gather(self, batches: Sequence[Batch]) -> list[tuple[int, bytes]]:
+    def group_records(self, batches: Sequence[Batch]) -> list[tuple[int, bytes]]:
         """Return the records of a group. Hard states collapse into the last one, which goes first;
         entries of neighbouring batches are sealed together."""
         records: list[tuple[int, bytes]] = []
@@ -344,7 +345,7 @@ class WriteAheadLog:
                 if run and batch.entries[0].index != run[-1].index + 1:
                     records += encode_entries(run)
                     run = []
-                self.follow(batch.entries)
+                self.record_terms(batch.entries)
                 run += batch.entries
         if run:
             records += encode_entries(run)
@@ -353,7 +354,7 @@ class WriteAheadLog:
             records.insert(0, encode_hard_state(hard_state))
         return records
 
-    def follow(self, entries: Sequence[Entry]) -> None:
+    def record_terms(self, entries: Sequence[Entry]) -> None:
         """Record the terms of ``entries``. Raises ``WriteFailed`` for a gap: then the driver went
         on after an error."""
         if entries[0].index > self.terms.last + 1:
@@ -447,7 +448,7 @@ class WriteAheadLog:
         replace_file(self.files, self.directory / MANIFEST, data + crc)
 
     def cut_torn_tail(self) -> None:
-        """Replace what follows the last complete group of a segment by a trailer."""
+        """Replace the data after the last complete group of a segment by a trailer."""
         if self.torn is None:
             return
         name, end = self.torn

@@ -33,11 +33,11 @@ from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.storage.protocol import Done, SyncTimes
 
 SCHEDSTAT = "/proc/thread-self/schedstat"
-"""This thread's nanoseconds on a core, nanoseconds of waiting for one, and number of time
-slices."""
+"""The kernel's statistics for this thread: nanoseconds on a core, nanoseconds of waiting for one,
+and the number of time slices."""
 _BYTES = 64
-FRESH_SECONDS = 0.004
-"""A reading this recent counts as the state before a sync, since a new one costs a fiftieth of a
+READING_MAX_AGE_SECONDS = 0.004
+"""A reading this recent is used as the state before a sync, since a new one costs a fiftieth of a
 commit. A sync that seems long is followed by a new reading."""
 
 
@@ -58,7 +58,7 @@ class RunQueueWait:
             self._fd = -1
 
     def seconds(self, since: float = inf) -> float:
-        """Return the sum of the thread's waits so far. The last reading serves if it was taken
+        """Return the sum of the thread's waits so far. The last reading is reused if it was taken
         after ``since`` (by ``perf_counter``)."""
         if self._fd >= 0 and self._read_at <= since:
             self._seconds = int(os.pread(self._fd, _BYTES, 0).split()[1]) * 1e-9
@@ -77,17 +77,18 @@ _log = getLogger("pyswarm.storage")
 Deliver = Callable[[Callable[[], None]], object]
 """Runs a function on the loop soon; any thread may call it."""
 GROUP_ITEMS_MAX = 4096
-"""Items of one group. Encoding more would hold the interpreter's lock too long."""
-HERE_SECONDS = 0.001
-"""The loop itself writes only if the sync should take no longer. Handing over to the thread adds
-0.1 to 0.3 ms; a loop does not notice a pause below this."""
-UNKNOWN_SECONDS = 0.002  # the estimate before the first sync: too slow for the loop
-ESTIMATE_SHARE = 1 / 8  # the weight of one sync in the moving average
-LEAST_OF = 8
+"""The maximum number of items in one group. Encoding more would hold the interpreter's lock too
+long."""
+INLINE_SECONDS = 0.001
+"""The event loop writes inline only if the sync is expected to take no longer than this. Handing
+over to the thread adds 0.1 to 0.3 ms, and a loop does not notice a shorter pause."""
+INITIAL_ESTIMATE_SECONDS = 0.002  # the estimate before the first sync: too slow for the loop
+ESTIMATE_WEIGHT = 1 / 8  # the weight of one sync in the moving average
+SAMPLE_WINDOW = 8
 """The shortest of this many syncs counts as the disk's time: on its thread, a sync also waits for
 the interpreter's lock, which the loop may hold."""
 STALL_SECONDS = 0.025
-REST_SECONDS = 5.0
+INLINE_PAUSE_SECONDS = 5.0
 """After a write has stopped the loop for ``STALL_SECONDS``, the thread does all writes for this
 long, so that a disk that stalls repeatedly stops the loop no more often."""
 
@@ -106,30 +107,31 @@ class SyncEstimate:
     """The expected duration of the next sync, learned from all syncs, on the loop and on the
     thread. The time that a thread waited for a core does not count."""
 
-    __slots__ = ("_latest", "expected", "rests_until")
+    __slots__ = ("_latest", "expected", "paused_until")
 
     def __init__(self) -> None:
-        self.expected: float = UNKNOWN_SECONDS  # a moving average, in seconds
-        self.rests_until: float = 0.0
-        self._latest: deque[float] = deque(maxlen=LEAST_OF)
+        self.expected: float = INITIAL_ESTIMATE_SECONDS  # a moving average, in seconds
+        self.paused_until: float = 0.0
+        self._latest: deque[float] = deque(maxlen=SAMPLE_WINDOW)
 
     def add(self, seconds: float) -> None:
-        """Count one sync, at most as ``STALL_SECONDS``: a very slow one may have created a file."""
-        self.expected += (min(seconds, STALL_SECONDS) - self.expected) * ESTIMATE_SHARE
+        """Record one sync. Its duration is capped at ``STALL_SECONDS``, because a very slow one may
+        have created a file."""
+        self.expected += (min(seconds, STALL_SECONDS) - self.expected) * ESTIMATE_WEIGHT
 
-    def heard(self, seconds: float) -> None:
-        """Count a sync on the disk's thread."""
+    def add_threaded(self, seconds: float) -> None:
+        """Record a sync on the disk's thread."""
         self._latest.append(seconds)
         self.add(min(self._latest))
 
-    def felt(self, seconds: float, now: float) -> None:
+    def add_inline(self, seconds: float, now: float) -> None:
         """Record that a write blocked the event loop for ``seconds``, until ``now``."""
         if seconds >= STALL_SECONDS:
-            self.rests_until = now + REST_SECONDS
+            self.paused_until = now + INLINE_PAUSE_SECONDS
 
     def is_quick(self, now: float) -> bool:
         """Return whether the loop may wait for the next sync."""
-        return self.expected <= HERE_SECONDS and now >= self.rests_until
+        return self.expected <= INLINE_SECONDS and now >= self.paused_until
 
 
 class DiskThread:
@@ -146,27 +148,28 @@ class DiskThread:
         self._thread: threading.Thread | None = None
         self._closed = False
         self._loop_waits: RunQueueWait | None = None
-        self._submitted = self._finished = 0  # items: counted on the loop, and on the thread
+        # The items submitted by the loop, and finished by the thread.
+        self._submitted = self._finished = 0
         self._completed: deque[tuple[Done, BaseException | None]] = deque()  # answers, for the loop
         self.times: SyncTimes = SyncTimes()
         self.estimate: SyncEstimate = SyncEstimate()
 
-    @trio.lowlevel.enable_ki_protection  # Ctrl-C is no fault of the disk
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C must not be mistaken for a disk error
     def write_here(self, writer: Writer, item: Any, done: Done) -> bool:
         """Have ``writer`` write ``item`` on the calling thread, and answer before returning. Return
         False, without any effect, if other items are queued or the disk may be slow.
 
-        Only for the loop, which submits all other items too.
+        Only the event loop may call this, since it also submits all other items.
         """
         assert not self._closed, "the disk is closed"
         if not (self._is_idle() and self.estimate.is_quick(perf_counter())):
             return False
         if self._loop_waits is None:
             self._loop_waits = RunQueueWait()
-        error, seconds = self._time(writer, [item], self._loop_waits)
+        error, seconds = self._timed_write(writer, [item], self._loop_waits)
         self.estimate.add(seconds)
         if seconds >= STALL_SECONDS:
-            self.estimate.felt(seconds, perf_counter())
+            self.estimate.add_inline(seconds, perf_counter())
         done(error)
         return True
 
@@ -175,7 +178,7 @@ class DiskThread:
         return self._finished == self._submitted and not self._background and not self._completed
 
     def poll(self) -> None:
-        """Deliver the available answers, in order. On the loop."""
+        """Deliver the available results, in order. Call this on the event loop."""
         completed = self._completed
         while completed:
             done, error = completed.popleft()
@@ -207,7 +210,7 @@ class DiskThread:
         self._thread.start()
 
     def close(self) -> None:
-        """Write what waits and end the thread. Blocking."""
+        """Finish the queued writes and end the thread. This blocks."""
         self._closed = True
         if self._thread is not None:
             self._queue.put(None)
@@ -235,8 +238,8 @@ class DiskThread:
                 if writer is _JOBS:
                     error = self._attempt(writer, items)
                 else:
-                    error, seconds = self._time(writer, items, waits)
-                    self.estimate.heard(seconds)
+                    error, seconds = self._timed_write(writer, items, waits)
+                    self.estimate.add_threaded(seconds)
                 if error is not None and len(dones) < len(items):
                     _log.error("cannot write: %s", error)  # some items have no `done`
                 self._answer(dones, error, writer)
@@ -251,17 +254,17 @@ class DiskThread:
             self._answer([done], Cancelled("the storage was closed"))
         waits.close()
 
-    def _time(
+    def _timed_write(
         self, writer: Writer, items: list[Any], waits: RunQueueWait
     ) -> tuple[BaseException | None, float]:
         """Write ``items`` as one group, on the thread of ``waits``. Return the error, and the
         seconds that the disk took."""
         started = perf_counter()
-        waited = waits.seconds(started - FRESH_SECONDS)
+        waited = waits.seconds(started - READING_MAX_AGE_SECONDS)
         error = self._attempt(writer, items)
         seconds = perf_counter() - started
         self.times.add(seconds, len(items))
-        if seconds > HERE_SECONDS:  # only long ones matter
+        if seconds > INLINE_SECONDS:  # only long ones matter
             seconds = max(0.0, seconds - (waits.seconds() - waited))
         return error, seconds
 
@@ -272,8 +275,8 @@ class DiskThread:
             return unexpected
 
     def _take(self) -> tuple[list[tuple[Writer, list[Any], list[Done]]], bool]:
-        """Return all waiting items, grouped by writer in the order of their first items, and False
-        once the thread shall end."""
+        """Return all queued items, grouped by writer in the order of their first items, and a flag
+        that is False once the thread must end."""
         taken: dict[int, tuple[Writer, list[Any], list[Done]]] = {}
         count = 0
         with contextlib.suppress(Empty):
@@ -316,7 +319,8 @@ class DiskThread:
             return
         assert self._deliver is not None
         self._completed.extend([(done, error) for done in dones])
-        # Read only now: its user polls after setting ``notifies``, so that no answer is missed.
+        # This is read last, and the caller polls after setting ``notifies``, so no result is
+        # missed.
         if error is None and not getattr(writer, "notifies", True):
             return
         with contextlib.suppress(trio.RunFinishedError):  # nobody waits any more

@@ -1,4 +1,4 @@
-"""Internal: the store: versioned objects with indexes, transactions, watches, forks and
+"""Internal: the store of versioned objects, with indexes, transactions, watches, forks and
 snapshots."""
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ class PrefixIndex:
 
     def find(self, prefix: str, rows: Mapping[str, Any]) -> list[str]:
         """Return the ids of ``rows`` that start with ``prefix``, sorted."""
-        self._settle(rows)
+        self._merge_fresh(rows)
         ids = self._ids
         found: list[str] = []
         for place in range(bisect_left(ids, prefix), len(ids)):
@@ -141,7 +141,7 @@ class PrefixIndex:
                 found.append(id)
         return found
 
-    def _settle(self, rows: Mapping[str, Any]) -> None:
+    def _merge_fresh(self, rows: Mapping[str, Any]) -> None:
         if len(self._ids) + len(self._fresh) > 2 * len(rows) + FRESH_INSERTS_MAX:
             self._ids = sorted(rows)
         elif len(self._fresh) <= FRESH_INSERTS_MAX:
@@ -195,7 +195,7 @@ def _owner(obj: Any) -> tuple[str, ...]:
     return (obj.owner,) if obj.owner else ()
 
 
-def standing_indexes(kind: str) -> dict[str, Index]:
+def eager_indexes(kind: str) -> dict[str, Index]:
     """Return the indexes that a table of ``kind`` maintains from the start."""
     if kind == "task":
         return {

@@ -13,9 +13,10 @@ from pyswarm.store.store import Store
 from pyswarm.store.transaction import Transaction
 
 REQUEST_SECONDS = 600.0  # how long a record is kept: longer than any caller retries
-REQUESTS_MAX = 65_536  # the most records kept, about 20 MB
+REQUESTS_MAX = 65_536  # the maximum number of records kept, about 20 MB
 EXPIRED_PER_TURN_MAX = 1024
-"""The most records deleted in one call, so that a burst that expires does not fill a turn."""
+"""The maximum number of records deleted in one call, so that a burst that expires does not fill a
+turn."""
 
 RETRY_SECONDS_MAX = 0.9 * REQUEST_SECONDS
 """No request is repeated later than this. The rest is a margin for clocks and for the retry."""

@@ -45,7 +45,7 @@ class Store(Reader):
         self._tables = {kind: Table(kind) for kind in KINDS}
         self._history = History(0, history_changes_max)
         self._swarm: Swarm | None = None
-        self.has_swarm: bool = False  # kept at hand, as each step of a node reads it several times
+        self.has_swarm: bool = False  # cached, because each step of a node reads it several times
         self.is_mirror: bool = False
 
     @property
@@ -69,7 +69,8 @@ class Store(Reader):
         )
 
     def fork(self, now: float) -> Transaction:
-        """Open a transaction for a trial, never installed; use it before the store changes."""
+        """Open a trial transaction that is never installed. It is valid only until the store
+        changes."""
         return Transaction(
             self._tables,
             based_on=self.version,
@@ -83,9 +84,9 @@ class Store(Reader):
         """Install a committed transaction, which must have begun on this very state."""
         assert not tx.is_fork, "a fork is never installed"
         assert tx.based_on == self.version, "the store moved on since this transaction began"
-        return self._settle(tx.version, tx.now, tx.overlays)
+        return self._install_overlays(tx.version, tx.now, tx.overlays)
 
-    def _settle(
+    def _install_overlays(
         self, version: int, stamp: float, overlays: Mapping[str, Mapping[str, Change]]
     ) -> Commit:
         changes: list[Change] = []
@@ -116,7 +117,7 @@ class Store(Reader):
         """
         assert version > self.version, (version, self.version)
         entry = decode_entry(data, version, self.get)
-        return self._settle(version, entry.stamp, entry.overlays)
+        return self._install_overlays(version, entry.stamp, entry.overlays)
 
     def mirror(
         self, version: int, stamp: float, changes: Mapping[str, Mapping[str, Change]]
@@ -125,7 +126,7 @@ class Store(Reader):
         that they have there; ``version`` must grow."""
         assert version > self.version, (version, self.version)
         self.is_mirror = True
-        return self._settle(version, stamp, changes)
+        return self._install_overlays(version, stamp, changes)
 
     # -- snapshots
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pyswarm.store.change import Change
-from pyswarm.store.indexes import LAZY_INDEXES, Index, PrefixIndex, standing_indexes
+from pyswarm.store.indexes import LAZY_INDEXES, Index, PrefixIndex, eager_indexes
 
 
 class Table:
@@ -23,7 +23,7 @@ class Table:
         # Request records expire from the front. A plain dict would then scan all the gaps that they
         # leave, in every turn, to find its first row.
         self.rows: dict[str, Any] = OrderedDict() if kind == "request" else {}
-        self._indexes = standing_indexes(kind)
+        self._indexes = eager_indexes(kind)
         self._active = tuple(self._indexes.values())
         self._prefixes: PrefixIndex | None = None
 

@@ -161,13 +161,15 @@ class TaskReader:
         if number is not None:
             data[_SPEC] = self._spec(number, service)
         if data.get(_NAME) is True:
-            data[_NAME] = _there(service).spec.name
+            data[_NAME] = _require_service(service).spec.name
         if _LABELS in data:
             labels = data[_LABELS]
-            data[_LABELS] = _there(service).spec.labels if labels is True else FrozenDict(labels)
+            data[_LABELS] = (
+                _require_service(service).spec.labels if labels is True else FrozenDict(labels)
+            )
         endpoint = data.get(_ENDPOINT)
         if endpoint is True:
-            data[_ENDPOINT] = _there(service).endpoint
+            data[_ENDPOINT] = _require_service(service).endpoint
         elif endpoint is not None:
             data[_ENDPOINT] = decode_trusted(Endpoint, endpoint)
 
@@ -175,14 +177,14 @@ class TaskReader:
         if number >= FIRST_LISTED:
             return self._specs[number - FIRST_LISTED]
         if number == CURRENT:
-            return _there(service).spec.task
-        previous = _there(service).previous_spec
+            return _require_service(service).spec.task
+        previous = _require_service(service).previous_spec
         if number != PREVIOUS or previous is None:
             raise InvalidArgument(f"no task spec for reference {number}")
         return previous.task
 
 
-def _there(service: Service | None) -> Service:
+def _require_service(service: Service | None) -> Service:
     if service is None:
         raise InvalidArgument("a task refers to the spec of a missing service")
     return service

@@ -28,9 +28,9 @@ from pyswarm.store.table import Table
 T = TypeVar("T")
 
 TURN_CHANGES_MAX = 4096
-"""The most writes in one turn. A full turn in which failed tasks are replaced takes 60 to 100 ms on
-the leader, which does nothing else meanwhile, and a third of a MiB of log. This is far below an
-election timeout."""
+"""The maximum number of writes in one turn. A full turn in which failed tasks are replaced takes 60
+to 100 ms on the leader, which does nothing else meanwhile, and a third of a MiB of log. This is far
+below an election timeout."""
 
 CALLERS_FORMAT = 3  # the format that introduced callers in requests and in the log
 
@@ -418,13 +418,13 @@ class Transaction(Reader):
         elif (moved := self._delta(kind, index).moves.get(key)) is None:
             found = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
         else:
-            found = self._picked(ids, moved, rows, overlay)
+            found = self._select_with_delta(ids, moved, rows, overlay)
         if self.hides is None or kind != "task":
             return found
         return list(filterfalse(self.hides, found))
 
     @staticmethod
-    def _picked(
+    def _select_with_delta(
         ids: Collection[str],
         moved: dict[str, bool],
         rows: dict[str, Any],

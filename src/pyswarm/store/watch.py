@@ -25,7 +25,8 @@ HISTORY_BYTES_MAX = 16 * 1024 * 1024
 newest commit."""
 
 WATCHES_MAX = 10_000
-"""The most open watches. Each commit wakes all of them, so this limits its duration."""
+"""The maximum number of open watches. Each commit wakes all of them, so this limits its
+duration."""
 
 
 class History:
@@ -38,8 +39,8 @@ class History:
         self._first = 0  # the index of the oldest commit kept; older ones are removed in bulk
         self._dropped = 0  # commits removed so far: index + dropped is a watch's cursor
         self._size = 0
-        self._bytes = 0  # of all commits but the newest
-        self._bytes_of: deque[int] = deque()  # for each commit that is kept
+        self._bytes = 0  # the size of all commits except the newest
+        self._bytes_of: deque[int] = deque()  # the size of each commit that is kept
         self._watches: dict[Watch, None] = {}
 
     def append(self, commit: Commit) -> None:
@@ -77,7 +78,7 @@ class History:
         if after is None:
             after = version
         if after < self.compacted:
-            raise self.gone(after)
+            raise self.compacted_error(after)
         self._watches[watch] = None
         return self._dropped + bisect_right(self._commits, after, key=attrgetter("version"))
 
@@ -96,7 +97,7 @@ class History:
         first = bisect_right(self._commits, version, self._first, key=attrgetter("version"))
         return self._commits[first:]
 
-    def gone(self, after: int) -> Compacted:
+    def compacted_error(self, after: int) -> Compacted:
         """Return the error for a watch that starts at a version before the history."""
         return Compacted(
             f"changes after version {after} are gone: the history begins after {self.compacted}",
@@ -140,7 +141,7 @@ class Watch:
             commits = None if self._ended else self._history.since(self._cursor, count)
             if commits is None:
                 self.close()
-                raise self._history.gone(self.version)
+                raise self._history.compacted_error(self.version)
             if not commits:
                 return []
             self._cursor += len(commits)

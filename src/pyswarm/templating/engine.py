@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import attrs
 
-from pyswarm.templating.errors import TemplateError, place
+from pyswarm.templating.errors import TemplateError, line_and_column
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
 from pyswarm.templating.lexer import Lexer
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from jinja2 import Environment, Template
 
 STEPS_MAX = 20_000
-"""The most steps that one expansion may take. They last some hundredths of a second."""
+"""The maximum number of steps that one expansion may take. They last some hundredths of a
+second."""
 WORK_MAX = 4 * OUTPUT_MAX  # characters that all steps together may create
 CACHED_TEXT_MAX = 4096
 CACHE_MAX = 512  # cached templates. The fields of services use the same few repeatedly.
@@ -209,6 +210,6 @@ class _Run:
     def fail(self, site: int, message: str) -> NoReturn:
         """Raise an error with the place in the template."""
         position, text = self._program.sites[site]
-        line, column = place(self._program.text, position)
+        line, column = line_and_column(self._program.text, position)
         where = f'template: {NAME}:{line}:{column}: executing "{NAME}" at <{text}>'
         raise TemplateError(f"{where}: {message}", line=line, column=column)

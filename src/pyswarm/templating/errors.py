@@ -26,7 +26,7 @@ class TemplateError(InvalidArgument):
         )
 
 
-def place(text: str, position: int) -> tuple[int, int]:
+def line_and_column(text: str, position: int) -> tuple[int, int]:
     """Convert a position in ``text`` to its line (from 1) and the bytes before it in that line."""
     before = text[:position]
     start = before.rfind("\n") + 1

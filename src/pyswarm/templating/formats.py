@@ -11,11 +11,12 @@ import re
 from collections.abc import Callable, Sequence
 
 from pyswarm.templating.lexer import go_quote, unicode_name
-from pyswarm.templating.values import Failure, inner, type_of
+from pyswarm.templating.values import Failure, show_nested, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less
 OUTPUT_MAX = 1 << 20
-"""The most characters in a string or output: a config and a secret of the maximum size."""
+"""The maximum number of characters in a string or output: a config and a secret of the maximum
+size."""
 
 _DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
 
@@ -35,7 +36,7 @@ def sprintf(form: str, values: Sequence[object]) -> str:
     parts.append(form[end:])
     if taken < len(values):
         extra = ", ".join(
-            "<nil>" if v is None else f"{type_of(v)}={inner(v)}" for v in values[taken:]
+            "<nil>" if v is None else f"{type_of(v)}={show_nested(v)}" for v in values[taken:]
         )
         parts.append(f"%!(EXTRA {extra})")
     return "".join(parts)
@@ -78,7 +79,7 @@ def _formatted(
     make = _VERBS.get(verb)
     text = make(value, flags, precision) if make else None
     if text is None:
-        shown = "<nil>" if value is None else f"{type_of(value)}={inner(value)}"
+        shown = "<nil>" if value is None else f"{type_of(value)}={show_nested(value)}"
         return f"%!{verb}({shown})"
     missing = (width or 0) - len(text)
     if missing <= 0:
@@ -107,14 +108,14 @@ def _value(value: object, flags: str, precision: int | None) -> str | None:
     if isinstance(value, str):
         return value if precision is None else value[:precision]
     if isinstance(value, (int, float)) and not isinstance(value, bool):
-        return _signed(inner(value), flags)
-    return inner(value)
+        return _signed(show_nested(value), flags)
+    return show_nested(value)
 
 
 def _string(value: object, flags: str, precision: int | None) -> str | None:
     if value is None or isinstance(value, (bool, int, float)):
         return None
-    text = inner(value)
+    text = show_nested(value)
     return text if precision is None else text[:precision]
 
 
@@ -166,7 +167,7 @@ def _real(form: str) -> Callable[[object, str, int | None], str | None]:
         if not isinstance(value, float):
             return None
         if form in "gG" and precision is None:
-            return _signed(inner(value), flags)
+            return _signed(show_nested(value), flags)
         return _signed(format(value, f".{6 if precision is None else precision}{form}"), flags)
 
     return make
@@ -178,7 +179,7 @@ _VERBS: dict[str, Callable[[object, str, int | None], str | None]] = {
     "q": _quoted,
     "c": _character,
     "U": _unicode,
-    "t": lambda value, flags, _: inner(value) if isinstance(value, bool) else None,
+    "t": lambda value, flags, _: show_nested(value) if isinstance(value, bool) else None,
     "T": lambda value, flags, _: type_of(value),
     "d": _whole("d", ""),
     "b": _whole("b", "0b"),

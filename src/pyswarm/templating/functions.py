@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from urllib.parse import quote_plus
 
 from pyswarm.templating.formats import sprintf
-from pyswarm.templating.values import Failure, inner, is_true, type_of
+from pyswarm.templating.values import Failure, is_true, show_nested, type_of
 
 Function = Callable[..., object]
 
@@ -128,12 +128,12 @@ def sprint(*values: object) -> str:
     for number, value in enumerate(values):
         if number and not isinstance(value, str) and not isinstance(values[number - 1], str):
             parts.append(" ")
-        parts.append(inner(value))
+        parts.append(show_nested(value))
     return "".join(parts)
 
 
 def sprintln(*values: object) -> str:
-    return " ".join(map(inner, values)) + "\n"
+    return " ".join(map(show_nested, values)) + "\n"
 
 
 def formatted(form: object, *values: object) -> str:

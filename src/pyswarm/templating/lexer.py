@@ -13,7 +13,7 @@ from collections.abc import Generator, Iterator
 
 import attrs
 
-from pyswarm.templating.errors import TemplateError, place
+from pyswarm.templating.errors import TemplateError, line_and_column
 
 SPACES = " \t\r\n"
 KEYWORDS = ("if", "else", "end", "with", "range", "break", "continue")
@@ -76,7 +76,7 @@ class Lexer:
 
     def error(self, message: str, position: int) -> TemplateError:
         """Return an error at a position; as in Go, the message only has the line."""
-        line, column = place(self.text, position)
+        line, column = line_and_column(self.text, position)
         return TemplateError(f"template: {self.name}:{line}: {message}", line=line, column=column)
 
     def tokens(self) -> Iterator[Token]:

@@ -14,11 +14,11 @@ from pyswarm.templating import syntax
 from pyswarm.templating.errors import TemplateError
 from pyswarm.templating.lexer import UNSUPPORTED, Lexer, Token, go_quote
 
-BLOCKS_MAX = 16  # the most nested blocks. Python allows 20 nested loops.
-BRANCHES_MAX = 64  # the most `else if` of one block, each of which is nested in the one before
-PARENS_MAX = 16  # the most nested parentheses
-ACTIONS_MAX = 4096  # the most actions in one template: some seconds of work
-TERMS_MAX = 256  # the most terms in one action
+BLOCKS_MAX = 16  # the maximum nesting of blocks; Python allows 20 nested loops
+BRANCHES_MAX = 64  # the maximum `else if` branches of a block; each is nested in the one before
+PARENS_MAX = 16  # the maximum nesting of parentheses
+ACTIONS_MAX = 4096  # the maximum actions in one template, which take a few seconds
+TERMS_MAX = 256  # the maximum terms in one action
 _ENDS = ("end", "else")
 
 

@@ -84,10 +84,10 @@ def expand_task(task: Task, description: NodeDescription) -> Task:
 def check_container(container: ContainerSpec) -> ContainerSpec:
     """Expand ``container`` for a sample task, as Swarm does before it accepts a service; the
     sample's service has no labels."""
-    return expand_container(container, _STAND_IN)
+    return expand_container(container, _SAMPLE_CONTEXT)
 
 
-_STAND_IN = context(
+_SAMPLE_CONTEXT = context(
     service=("serviceid", "servicename", None),
     node=("nodeid", "nodeHostname", "architecture", "os"),
     task=("", "taskname", "1"),
@@ -108,7 +108,9 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
     if container.mounts and any(_any(_texts(mount)) for mount in container.mounts):
         changes["mounts"] = tuple(_mount(mount, values) for mount in container.mounts)
     if "{{" in container.hostname:
-        changes["hostname"] = _filled(container.hostname, values, "expanding hostname failed")
+        changes["hostname"] = _expand_string(
+            container.hostname, values, "expanding hostname failed"
+        )
     return attrs.evolve(container, **changes) if changes else container
 
 
@@ -116,7 +118,7 @@ def _any(texts: tuple[str, ...]) -> bool:
     return any("{{" in text for text in texts)
 
 
-def _filled(text: str, values: Struct, *problem: str) -> str:
+def _expand_string(text: str, values: Struct, *problem: str) -> str:
     try:
         return expand(text, values)
     except TemplateError as error:
@@ -128,7 +130,7 @@ def _env(entry: str, values: Struct) -> str:
     if "{{" not in value:
         return entry
     what = f"expanding env {go_quote(entry)}"
-    return f"{name}{sign}{_filled(value, values, 'expanding env failed', what)}"
+    return f"{name}{sign}{_expand_string(value, values, 'expanding env failed', what)}"
 
 
 def _texts(mount: Mount) -> tuple[str, ...]:
@@ -141,11 +143,11 @@ def _mount(mount: Mount, values: Struct) -> Mount:
     problem = "expanding mounts failed"
 
     def one(what: str, text: str) -> str:
-        return _filled(text, values, problem, f"expanding mount {what} {go_quote(text)}")
+        return _expand_string(text, values, problem, f"expanding mount {what} {go_quote(text)}")
 
     def each(what: str, texts: Labels) -> dict[str, str]:
         return {
-            key: _filled(text, values, problem, f"expanding {what}", _entry(key, text))
+            key: _expand_string(text, values, problem, f"expanding {what}", _entry(key, text))
             for key, text in texts.items()
         }
 

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from jinja2 import nodes
 
 DEPTH_MAX = 50
-"""The most nested calls. Python allows 200 nested parentheses, and a call takes up to three."""
+"""The maximum nesting of calls. Python allows 200 nested parentheses, and a call takes up to
+three."""
 
 
 class Translator:

@@ -74,10 +74,10 @@ def is_true(value: object) -> bool:
 
 
 def show(value: object) -> str:
-    return "<no value>" if value is None else inner(value)
+    return "<no value>" if value is None else show_nested(value)
 
 
-def inner(value: object) -> str:
+def show_nested(value: object) -> str:
     """Format a value within another one."""
     match value:
         case None:
@@ -91,12 +91,12 @@ def inner(value: object) -> str:
         case float():
             return show_float(value)
         case Struct():
-            return "{" + " ".join(map(inner, value.fields.values())) + "}"
+            return "{" + " ".join(map(show_nested, value.fields.values())) + "}"
         case Mapping():
-            entries = (f"{inner(key)}:{inner(value[key])}" for key in sorted(value))
+            entries = (f"{show_nested(key)}:{show_nested(value[key])}" for key in sorted(value))
             return "map[" + " ".join(entries) + "]"
         case Sequence():
-            return "[" + " ".join(map(inner, value)) + "]"
+            return "[" + " ".join(map(show_nested, value)) + "]"
     raise Failure(f"can't print a value of type {type(value).__name__}")
 
 

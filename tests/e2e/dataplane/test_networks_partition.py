@@ -13,7 +13,7 @@ from hosts import NEEDS_HOSTS, ip, on, switched
 from pyswarm import Cluster, ProcessExecutor
 from pyswarm.dataplane.overlay import missing, task_networks
 from pyswarm.dataplane.overlay.pings import Pings
-from pyswarm.network.reachability import TURNS
+from pyswarm.network.reachability import CONFIRM_ROUNDS
 from swarms import WAIT_S, until
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -140,5 +140,5 @@ async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplo
             )
             assert await web.wait_converged()
             rounds.clear()
-            await until(lambda: len(rounds) > 6 * TURNS)
+            await until(lambda: len(rounds) > 6 * CONFIRM_ROUNDS)
     assert "networks.reach" not in caplog.text

@@ -16,7 +16,7 @@ from pyswarm.ca import (
     create_csr,
     create_key,
 )
-from pyswarm.ca.authority import apply_rotation_request, first_state, running_rotation, signer
+from pyswarm.ca.authority import apply_rotation_request, initial_state, running_rotation, signer
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Role, TLSInfo
@@ -27,7 +27,7 @@ NEW = RootCA.create(NOW, entropy=Rng("new").bytes)
 KEY = create_key(Rng("node").bytes)
 CSR = create_csr(KEY)
 NODE = Identity("node000000000000000000000", Role.WORKER, "swarm00000000000000000000")
-STATE = first_state(OLD, entropy=Rng("tokens").bytes)
+STATE = initial_state(OLD, entropy=Rng("tokens").bytes)
 
 
 def test_new_authority_has_a_root_and_distinct_join_tokens() -> None:
@@ -59,7 +59,7 @@ def test_rotation_holds_the_future_root_and_tokens() -> None:
 
 
 def test_a_fips_swarm_keeps_its_form_of_token() -> None:
-    state = apply_rotation_request(first_state(OLD, fips=True), force=True, now=NOW)
+    state = apply_rotation_request(initial_state(OLD, fips=True), force=True, now=NOW)
     assert state.rotation is not None
     assert JoinToken.parse(state.rotation.worker_token).fips
 

@@ -29,7 +29,7 @@ from pyswarm.ca import (
     lock_key,
     unlock_key,
 )
-from pyswarm.ca.certificate import at, dump_bundle, load_bundle
+from pyswarm.ca.certificate import dump_bundle, load_bundle, to_datetime
 from pyswarm.ca.keys import dump_key, load_key, public_der, public_key_of
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unauthenticated
@@ -53,8 +53,8 @@ def self_signed(key: object, algorithm: object, *, ca: bool = True, days: int = 
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "given")])
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), 7)  # type: ignore[attr-defined]
-        .not_valid_before(at(NOW - DAY))
-        .not_valid_after(at(NOW + days * DAY))
+        .not_valid_before(to_datetime(NOW - DAY))
+        .not_valid_after(to_datetime(NOW + days * DAY))
         .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
         .sign(key, algorithm)  # type: ignore[arg-type]
     )
@@ -272,8 +272,8 @@ def test_leaf_certificate_cannot_act_as_an_intermediate() -> None:
     victim = load_key(create_key())
     forged = (
         x509.CertificateBuilder(leaf.subject, leaf.subject, victim.public_key(), 5)
-        .not_valid_before(at(NOW - 60))
-        .not_valid_after(at(NOW + 60))
+        .not_valid_before(to_datetime(NOW - 60))
+        .not_valid_after(to_datetime(NOW + 60))
         .sign(load_key(KEY), hashes.SHA256())
     )
     with pytest.raises(CertificateRejected):

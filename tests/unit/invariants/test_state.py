@@ -8,7 +8,12 @@ import attrs
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.invariants.state import ForwardOnly, OneLeaderPerTerm, SameCommits, check_twins
+from pyswarm.invariants.state import (
+    ForwardOnly,
+    OneLeaderPerTerm,
+    SameCommits,
+    check_rebuilt_reconcilers,
+)
 from pyswarm.machine import Reason
 from pyswarm.model import (
     Availability,
@@ -318,12 +323,16 @@ class Wakes(Counts):
 
 def test_reconcilers_are_compared_with_rebuilt_copies() -> None:
     store, rng = store_of(node()), Rng(1)
-    assert check_twins(store, 2.0, [Counts()], rng) == []
-    [wrote] = check_twins(store, 2.0, [Writes()], rng)
+    assert check_rebuilt_reconcilers(store, 2.0, [Counts()], rng) == []
+    [wrote] = check_rebuilt_reconcilers(store, 2.0, [Writes()], rng)
     assert wrote == Violation("twins", "a rebuilt reconciler writes node n: seen")
-    [missed] = check_twins(store, 2.0, [Wakes()], rng)
+    [missed] = check_rebuilt_reconcilers(store, 2.0, [Wakes()], rng)
     assert "Wakes wakes at None, rebuilt at 7.0" in str(missed)
-    assert check_twins(store, 2.0, [Wakes(due=7.0)], rng) == []
-    assert check_twins(store, 2.0, [Wakes(due=6.0)], rng) == [], "waking in vain is allowed"
-    assert check_twins(store, 2.0, [Writes(due=2.0)], rng) == [], "it is due: it will write"
+    assert check_rebuilt_reconcilers(store, 2.0, [Wakes(due=7.0)], rng) == []
+    assert check_rebuilt_reconcilers(store, 2.0, [Wakes(due=6.0)], rng) == [], (
+        "waking in vain is allowed"
+    )
+    assert check_rebuilt_reconcilers(store, 2.0, [Writes(due=2.0)], rng) == [], (
+        "it is due: it will write"
+    )
     assert store.node("n").message == "", "nothing is written for good"

@@ -9,7 +9,11 @@ import attrs
 
 from pyswarm.invariants.approvals import check_approvals
 from pyswarm.invariants.schedules import ScheduledRuns, check_overlaps
-from pyswarm.invariants.tasks import SecretsStayHome, UpdatesTakeTheirTime, check_lives
+from pyswarm.invariants.tasks import (
+    SecretsReachOnlyTheirNodes,
+    UpdatesRespectSettings,
+    check_lifecycles,
+)
 from pyswarm.machine import Reason
 from pyswarm.model import (
     JobStatus,
@@ -71,7 +75,7 @@ def test_exceeding_update_parallelism_is_detected() -> None:
     for parallelism, found in ((1, 1), (2, 0), (0, 0)):
         service = a_service(parallelism=parallelism)
         tasks = [made(coming_up(f"t{n}", service, n)) for n in (1, 2)]
-        assert len(observed(UpdatesTakeTheirTime(), [made(service), *tasks])) == found
+        assert len(observed(UpdatesRespectSettings(), [made(service), *tasks])) == found
 
 
 def test_slots_that_are_up_do_not_count() -> None:
@@ -80,7 +84,7 @@ def test_slots_that_are_up_do_not_count() -> None:
     up = replace(first, state=TaskState.RUNNING, running_at=12.0)
     commits = [[made(service), made(first)], [Change("task", first, up, WHY)],
                [made(coming_up("t2", service, 2))]]  # fmt: skip
-    assert observed(UpdatesTakeTheirTime(), *commits) == []
+    assert observed(UpdatesRespectSettings(), *commits) == []
 
 
 def test_start_first_stopping_a_task_too_early_is_detected() -> None:
@@ -91,7 +95,7 @@ def test_start_first_stopping_a_task_too_early_is_detected() -> None:
         new = replace(coming_up("new", service, 1), state=new_state)
         stopped = replace(old, desired_state=TaskState.SHUTDOWN)
         commits = [[made(service), made(old), made(new)], [Change("task", old, stopped, code)]]
-        assert len(observed(UpdatesTakeTheirTime(), *commits)) == found
+        assert len(observed(UpdatesRespectSettings(), *commits)) == found
 
 
 def test_secrets_sent_to_the_wrong_node_are_detected() -> None:
@@ -101,9 +105,9 @@ def test_secrets_sent_to_the_wrong_node_are_detected() -> None:
         task = a_task("t1", service, node_id="n1", state=state)
         message = Assignments("s", 1, True, (task,), dependencies=(dependency,))
         effect = SendTo("n1", "n1:2377", message)
-        assert len(list(SecretsStayHome().observe(0.0, None, effect))) == found
+        assert len(list(SecretsReachOnlyTheirNodes().observe(0.0, None, effect))) == found
     empty = SendTo("n1", "n1:2377", Assignments("s", 1, True, (), dependencies=(dependency,)))
-    assert len(list(SecretsStayHome().observe(0.0, SimpleNamespace(), empty))) == 1
+    assert len(list(SecretsReachOnlyTheirNodes().observe(0.0, SimpleNamespace(), empty))) == 1
 
 
 def a_store(service: Service, *tasks: Task) -> Store:
@@ -125,17 +129,17 @@ def test_final_service_state_is_checked() -> None:
         for n in range(2)
     ]
     held = [("n1", [("secret", "s1")])]
-    assert check_lives(a_store(service, running, ended[0]), held) == []
-    [kept] = check_lives(a_store(service, running, *ended), held)
+    assert check_lifecycles(a_store(service, running, ended[0]), held) == []
+    [kept] = check_lifecycles(a_store(service, running, *ended), held)
     assert kept.invariant == "history"
-    [secret] = check_lives(a_store(service, running), [*held, ("n2", [("secret", "s1")])])
+    [secret] = check_lifecycles(a_store(service, running), [*held, ("n2", [("secret", "s1")])])
     assert secret.invariant == "secrets"
     other = service_spec("web", image="other", replicas=1)
     moved = replace(service, spec=other)
-    [spec] = check_lives(a_store(moved, running), held)
+    [spec] = check_lifecycles(a_store(moved, running), held)
     assert spec.invariant == "specs"
     paused = replace(moved, update_status=UpdateStatus(UpdateState.PAUSED))
-    assert check_lives(a_store(paused, running), held) == []
+    assert check_lifecycles(a_store(paused, running), held) == []
     assert isinstance(moved.spec.mode, Replicated)
 
 

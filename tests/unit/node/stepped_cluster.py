@@ -27,7 +27,7 @@ from pyswarm.agent import (
 )
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
-from pyswarm.invariants.state import check_twins
+from pyswarm.invariants.state import check_rebuilt_reconcilers
 from pyswarm.model import (
     Identity,
     NodeDescription,
@@ -470,7 +470,9 @@ class Bench:
         leader = self.leader()
         assert leader is not None
         now = leader.leadership.clock.at(self.now)
-        assert not check_twins(leader.store, now, leader.leadership.reconcilers, Rng("twins"))
+        assert not check_rebuilt_reconcilers(
+            leader.store, now, leader.leadership.reconcilers, Rng("twins")
+        )
 
 
 def description(name: str) -> NodeDescription:

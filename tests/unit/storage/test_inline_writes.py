@@ -18,8 +18,8 @@ from pyswarm.storage import DiskFull, DiskThread, FileStorage, writer
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.filestorage import PROMPT_BYTES_MAX, PROMPT_ENTRIES_MAX
 from pyswarm.storage.writer import (
-    HERE_SECONDS,
-    REST_SECONDS,
+    INLINE_PAUSE_SECONDS,
+    INLINE_SECONDS,
     STALL_SECONDS,
     RunQueueWait,
     SyncEstimate,
@@ -85,7 +85,7 @@ def test_fast_disk_is_written_inline(tmp_path) -> None:
 def test_disk_is_assumed_slow_until_measured(tmp_path) -> None:
     desk = Desk(tmp_path)
     assert not desk.put(batch(term=1))
-    desk.disk.estimate.expected = 2 * HERE_SECONDS
+    desk.disk.estimate.expected = 2 * INLINE_SECONDS
     assert not desk.put(batch(entry(1)))
     assert desk.indexes() == [1]
 
@@ -184,21 +184,21 @@ def test_thread_timings_inflated_by_lock_waits_are_discounted() -> None:
     estimate = SyncEstimate()
     for _ in range(10):
         for seconds in (0.005, 0.004, 0.0002, 0.007):
-            estimate.heard(seconds)
+            estimate.add_threaded(seconds)
     assert estimate.is_quick(0.0)
     for _ in range(40):
-        estimate.heard(0.004)
+        estimate.add_threaded(0.004)
     assert not estimate.is_quick(0.0)
 
 
 def test_inline_stall_suspends_inline_writes_for_a_while() -> None:
     estimate = SyncEstimate()
     estimate.expected = 0.0
-    estimate.felt(STALL_SECONDS / 2, 100.0)
+    estimate.add_inline(STALL_SECONDS / 2, 100.0)
     assert estimate.is_quick(100.0)
-    estimate.felt(STALL_SECONDS, 100.0)
-    assert not estimate.is_quick(100.0 + 0.9 * REST_SECONDS)
-    assert estimate.is_quick(100.0 + REST_SECONDS)
+    estimate.add_inline(STALL_SECONDS, 100.0)
+    assert not estimate.is_quick(100.0 + 0.9 * INLINE_PAUSE_SECONDS)
+    assert estimate.is_quick(100.0 + INLINE_PAUSE_SECONDS)
 
 
 def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
@@ -223,7 +223,7 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(writer, "RunQueueWait", lambda: queue)
     desk = Desk(tmp_path, files=Busy()).quick()
     assert desk.put(batch(entry(1)))
-    assert desk.disk.estimate.rests_until == 0.0, "the loop may write the next one, too"
+    assert desk.disk.estimate.paused_until == 0.0, "the loop may write the next one, too"
     assert desk.disk.times.seconds >= 2 * 2 * STALL_SECONDS, "the metrics tell what callers felt"
     assert desk.indexes() == [1]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from cryptography import x509
 
-from pyswarm.ca.certificate import load_bundle, seconds
+from pyswarm.ca.certificate import load_bundle, to_seconds
 from pyswarm.ca.keys import parse_errors
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.errors import FailedPrecondition
@@ -30,8 +30,8 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
     """
     with parse_errors("the manager's certificate"):
         shown = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]
-    begin = max(theirs - BACKDATE_S, *(seconds(one.not_valid_before_utc) for one in shown))
-    end = min(seconds(one.not_valid_after_utc) for one in shown)
+    begin = max(theirs - BACKDATE_S, *(to_seconds(one.not_valid_before_utc) for one in shown))
+    end = min(to_seconds(one.not_valid_after_utc) for one in shown)
     if begin <= ours <= end:
         return
     problem = "are not valid yet" if ours < begin else "have expired"

@@ -1,9 +1,9 @@
-"""Services that ask for more than the swarm has, and are updated meanwhile.
+"""A workload of services that request more resources than the swarm has, and are updated meanwhile.
 
-A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="capacity"``). Its services
-fill nodes with large reservations, a limit of replicas per node or a host port, and they exhaust
-small subnets. Nobody makes room when the faults end: each service must then have converged, or be
-blocked with a reason (:func:`pyswarm.invariants.waits.check_waits`).
+Select it with ``workload="capacity"``. Its services fill nodes with large reservations, a limit of
+replicas per node or a host port, and they exhaust small subnets. No capacity is added when the
+faults end: each service must then have converged, or be blocked with a reason
+(:func:`pyswarm.invariants.waits.check_waits`).
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ NETWORK = "small"
 
 
 class CapacityWorkload(Workload):
-    """Random requests for more room than there is, ``every_s`` seconds apart on average."""
+    """Random requests for more resources than exist, ``every_s`` seconds apart on average."""
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             self._create,
             self._create,
@@ -64,7 +64,7 @@ class CapacityWorkload(Workload):
         )
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """Repair nothing: waiting for room is the subject of these histories."""
+        """Repair nothing, because these histories test services that wait for resources."""
         return False
 
     def _create(self, store: Store) -> Any:
@@ -75,14 +75,14 @@ class CapacityWorkload(Workload):
             return CreateNetwork(NetworkSpec(NETWORK, ipam=IPAMOptions(configs=(subnet,))))
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._names += 1
+        self._name_count += 1
         reserved = Resources(nano_cpus=rng.choice((0, 0, 2, 3)) * NANO)
         host_port = PortConfig(80, 8080, publish_mode=PublishMode.HOST)
         order = UpdateOrder.START_FIRST if rng.chance(0.3) else UpdateOrder.STOP_FIRST
         update = UpdateConfig(parallelism=1 + rng.below(2), monitor=0.5, order=order)
         return CreateService(
             ServiceSpec(
-                name=f"service-{self._names}",
+                name=f"service-{self._name_count}",
                 task=TaskSpec(
                     container=ContainerSpec(image="simulated", command=("run", "1")),
                     resources=ResourceRequirements(reservations=reserved),

@@ -12,9 +12,9 @@ chooses between two kinds of history:
   Occasionally a root is replaced; its rotation waits for absent nodes. Ticks last half an hour or
   more, so that a year is not too long to simulate.
 
-The rules of this workload: no root is dropped before all members have a certificate of the next, as
-they would no longer trust each other; every node that can renew its certificate does; and in the
-end all nodes trust one root, and have a certificate of it with their current role.
+This workload checks three rules: no root is dropped before all members have a certificate of the
+next, as they would no longer trust each other; every node that can renew its certificate does; and
+in the end all nodes trust one root, and have a certificate of it with their current role.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from pyswarm.sim.workloads.services import Setting
 from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
-YEARS = 0.25  # share of the histories that last a year; each takes as long as several others
+YEAR_SHARE = 0.25  # share of the histories that last a year; each takes as long as several others
 DAY_S = 86_400.0
 YEAR_S = 400 * DAY_S
 YEAR_TICKS_S = (1800.0, 1800.0, 7200.0)
@@ -53,14 +53,14 @@ ABSENCES_S = (0.3 * DAY_S, 3 * DAY_S, 10 * DAY_S, 30 * DAY_S, 30 * DAY_S, 150 * 
 """The longest absences of a worker; the last may be longer than a certificate's lifetime."""
 
 MANAGER_ABSENCE_S = 10 * DAY_S
-LEADER_SPARED = 0.9
-"""Share of the leader's absences that are left out. Without a leader all agents look for one every
-few seconds, and days of that are slow to simulate."""
+LEADER_SKIP_SHARE = 0.9
+"""The fraction of the leader's absences that are skipped. Without a leader all agents look for one
+every few seconds, and days of that are slow to simulate."""
 
-UNHEARD_S = 600.0  # how long a node with an expired certificate tries in vain
+REJOIN_AFTER_S = 600.0  # how long a node with an expired certificate retries before it joins again
 RESTART_S = 2.0  # how long a host takes to start again when all of them restart
 
-PATIENCE = 12.0
+RENEWAL_TIMEOUT_S = 12.0
 """How long a node that can renew its certificate may take, in seconds at the usual pace: two
 elections and a new session. The longest pause after failures is added."""
 
@@ -68,7 +68,7 @@ elections and a new session. The longest pause after failures is added."""
 class CertificateWorkload(MemberWorkload):
     """Root rotations or renewals, ``every_s`` seconds apart (at the world's pace)."""
 
-    years = YEARS
+    years = YEAR_SHARE
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
@@ -97,19 +97,25 @@ class CertificateWorkload(MemberWorkload):
         self._heard: list[Violation] = []
         self.expired: int = 0  # hosts that were off for longer than their certificate lasted
         self._due: dict[str, float] = {}
-        """Host → since when its certificate is due for renewal and nothing prevents that."""
+        """For each host, the time since which its certificate is due for renewal and nothing
+        prevents that."""
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         kinds = (self._create, self._label, self._role, self._begin_rotation, self._join)
         if self._is_year:
-            return (*kinds, *[self._label] * 20, *[self._absence] * 6, *[self._clear_up] * 4)
+            return (
+                *kinds,
+                *[self._label] * 20,
+                *[self._absence] * 6,
+                *[self._replace_expired_hosts] * 4,
+            )
         return (
             *kinds,
             self._role,
-            self._several_roles,
+            self._change_several_roles,
             self._begin_rotation,
             self._begin_rotation,
-            self._call_off,
+            self._cancel_rotation,
             self._leave,
             self._flap,
             self._flap,
@@ -127,7 +133,7 @@ class CertificateWorkload(MemberWorkload):
         name = f"root {self._roots}"
         return self._rotate_to(store, next_root(name, external=self._rng.chance(0.3)))
 
-    def _call_off(self, store: Store) -> Any:
+    def _cancel_rotation(self, store: Store) -> Any:
         return self._rotate_to(store, None) if store.swarm.root_ca.rotation is not None else None
 
     @staticmethod
@@ -142,7 +148,7 @@ class CertificateWorkload(MemberWorkload):
             return None
         for host in list(self._world.up()):
             self._world.crash(host)
-            self._world.at(RESTART_S * self._rng.random(), partial(self._return, host))
+            self._world.at(RESTART_S * self._rng.random(), partial(self._restart_host, host))
         return None
 
     def _absence(self, store: Store) -> Any:
@@ -158,17 +164,17 @@ class CertificateWorkload(MemberWorkload):
             up = sum(self._is_up(one.id) for one in seats)
             if 2 * (up - 1) <= len(seats):
                 return None
-            if host is self._world.leader() and self._rng.chance(LEADER_SPARED):
+            if host is self._world.leader() and self._rng.chance(LEADER_SKIP_SHARE):
                 return None
         self._world.crash(host)
-        self._world.at(longest * self._rng.random(), lambda: self._return(host))
+        self._world.at(longest * self._rng.random(), lambda: self._restart_host(host))
         return None
 
-    def _clear_up(self, store: Store) -> Any:
+    def _replace_expired_hosts(self, store: Store) -> Any:
         """Let hosts with expired certificates join again, and remove their former nodes."""
         for host in list(self._world.up()):
             if self.certificates.is_expired(host):
-                self._begin_anew(host)
+                self._rejoin(host)
         ids = [host.node_id for host in self._world.hosts.values()]
         lost = [node for node in store.nodes() if node.id in self.removed and node.id not in ids]
         if not lost:
@@ -181,17 +187,17 @@ class CertificateWorkload(MemberWorkload):
     def _is_up(self, node_id: str) -> bool:
         return any(host.node_id == node_id for host in self._world.up())
 
-    def _return(self, host: SimulatedHost) -> None:
+    def _restart_host(self, host: SimulatedHost) -> None:
         """Start a host again. If its certificate has expired, it joins again after a while."""
         if host.is_up or host.disk.record is None:
             return
         if not self.certificates.is_expired(host):
             self._world.start(host)
         elif self._rng.chance(0.5):
-            self._begin_anew(host)
+            self._rejoin(host)
         else:
             self._world.start(host)
-            self._world.at(UNHEARD_S, lambda: self._was_heard(host))
+            self._world.at(REJOIN_AFTER_S, lambda: self._was_heard(host))
 
     def _was_heard(self, host: SimulatedHost) -> None:
         store = newest_store(self._world)
@@ -199,42 +205,48 @@ class CertificateWorkload(MemberWorkload):
         if node is not None and node.state is NodeState.READY:
             text = f"{host.name} was heard, though its certificate has expired"
             self._heard.append(Violation("expiry", text))
-        self._begin_anew(host)
+        self._rejoin(host)
 
-    def _begin_anew(self, host: SimulatedHost) -> None:
+    def _rejoin(self, host: SimulatedHost) -> None:
         """Remove a host's state directory, and let it join with a token."""
         self.expired += 1
         self.removed[host.node_id] = None
         self._world.wipe(host)
-        self._let_join(host, Role.WORKER)
+        self._start_joining(host, Role.WORKER)
 
-    # -- what must hold
+    # -- invariants
 
     def wrong(self) -> list[Violation]:
-        """Return members that do not know each other's root, and expired certificates."""
+        """Return violations for members that do not trust each other's root, and for expired
+        certificates."""
         self._known = store = newest_store(self._world) or self._known
         if store is None:
             return []
         heard, self._heard = self._heard, []
-        return [*super().wrong(), *heard, *self._strangers(store), *self._late(store)]
+        return [
+            *super().wrong(),
+            *heard,
+            *self._trust_violations(store),
+            *self._overdue_renewals(store),
+        ]
 
-    def _strangers(self, store: Store) -> Iterator[Violation]:
-        for names in self.certificates.strangers:
+    def _trust_violations(self, store: Store) -> Iterator[Violation]:
+        for names in self.certificates.untrusted_peers:
             hosts = [self._world.hosts[name] for name in names]
             if all(store.node(host.node_id) is not None for host in hosts):
                 one, other = names
                 yield Violation("roots", f"{one} does not know the root of {other}'s certificate")
-        self.certificates.strangers.clear()
+        self.certificates.untrusted_peers.clear()
 
-    def _late(self, store: Store) -> Iterator[Violation]:
-        now, is_well = self._world.now, self._is_well()
+    def _overdue_renewals(self, store: Store) -> Iterator[Violation]:
+        now, is_well = self._world.now, self._is_healthy()
         for host in self._world.hosts.values():
             holder = self.certificates.holder(host)
             if holder is None or not is_well or not self._should_renew(host, holder, store):
                 self._due.pop(host.name, None)
                 continue
             since = self._due.setdefault(host.name, now)
-            if now - since > PATIENCE * self._world.pace + RETRY_MAX_S:
+            if now - since > RENEWAL_TIMEOUT_S * self._world.pace + RETRY_MAX_S:
                 yield Violation("renewal", f"{host.name} has not renewed its certificate")
 
     def _should_renew(self, host: SimulatedHost, holder: HostCredentials, store: Store) -> bool:
@@ -242,7 +254,7 @@ class CertificateWorkload(MemberWorkload):
         is_too_late = self.certificates.is_expired(host)
         return host.is_up and is_due and not is_too_late and store.node(host.node_id) is not None
 
-    def _is_well(self) -> bool:
+    def _is_healthy(self) -> bool:
         """Return whether a leader has a majority, and no node is isolated."""
         leader = self._world.leader()
         if leader is None or self._world.network.is_cut:
@@ -253,13 +265,14 @@ class CertificateWorkload(MemberWorkload):
         up = sum(one is not None and one.replica.id in voters for one in seated)
         return 2 * up > len(voters)
 
-    # -- the end
+    # -- convergence
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """Let nodes that return too late join again, and repair memberships as people do."""
+        """Let nodes that return too late join again, and repair memberships as an operator
+        would."""
         for one in list(self._world.up()):
             if self.certificates.is_expired(one):
-                self._begin_anew(one)
+                self._rejoin(one)
         return super().mend(host, store)
 
     def unsettled(self, store: Store) -> list[str]:

@@ -28,7 +28,7 @@ from pyswarm.model.policies import policy_of
 from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
 from pyswarm.node.rebalancing import plan_moves
 from pyswarm.sim.workloads.policies import PolicyWorkload
-from pyswarm.sim.workloads.services import changed
+from pyswarm.sim.workloads.services import service_update
 from pyswarm.sim.world import SimulatedHost
 from pyswarm.store import Commit, Store
 
@@ -41,7 +41,7 @@ CPUS = (1, 1, 2, 3, 4, 100)  # a node has four
 class ContentionWorkload(PolicyWorkload):
     """Random requests for contested CPUs."""
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         changes = (self._update, self._resize, self._scale, self._roll_back, self._remove)
         return (*(self._create,) * 6, *changes, self._availability, self._rebalance)
 
@@ -50,10 +50,13 @@ class ContentionWorkload(PolicyWorkload):
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Remove the services that keep crashing, and the jobs that an update made endless."""
-        return self._ask_all(host, [RemoveService(s.id) for s in store.services() if _is_broken(s)])
+        return self._send_repairs(
+            host, [RemoveService(s.id) for s in store.services() if _is_broken(s)]
+        )
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return also the placed tasks of jobs, since their room is still to be handed on."""
+        """Also return the placed tasks of jobs, since their resources have yet to pass to other
+        tasks."""
         placed = (t for t in store.tasks() if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING)
         jobs = [f"{task.name} has not ended" for task in placed if task.job_iteration is not None]
         return super().unsettled(store) + jobs
@@ -62,7 +65,7 @@ class ContentionWorkload(PolicyWorkload):
         if store.count("service") >= SERVICES_MAX:
             return self._remove(store)
         rng = self._rng
-        self._names += 1
+        self._name_count += 1
         replicas = 1 + rng.below(REPLICAS_MAX)
         options: dict[str, Any] = {"command": ("run", "1"), "update_monitor": 0.5}
         if rng.chance(0.35):
@@ -71,7 +74,7 @@ class ContentionWorkload(PolicyWorkload):
         elif rng.chance(0.2):
             options["command"], replicas = CRASHES, 1
         spec = service_spec(
-            f"service-{rng.below(100)}-{self._names}",  # names say nothing about the order
+            f"service-{rng.below(100)}-{self._name_count}",  # names say nothing about the order
             image="simulated",
             replicas=replicas,
             reserve_cpu=rng.choice(CPUS),
@@ -89,7 +92,7 @@ class ContentionWorkload(PolicyWorkload):
         if service is None or not isinstance(service.spec.mode, Replicated):
             return None
         resources = ResourceRequirements(reservations=Resources(self._rng.choice(CPUS) * NANO))
-        return changed(service, task=attrs.evolve(service.spec.task, resources=resources))
+        return service_update(service, task=attrs.evolve(service.spec.task, resources=resources))
 
     def _rebalance(self, store: Store) -> Any:
         moves = plan_moves(store, now=store.stamp)

@@ -28,7 +28,7 @@ from pyswarm.model import (
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateSecret, CreateService, UpdateService
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
-from pyswarm.sim.workloads.services import changed
+from pyswarm.sim.workloads.services import service_update
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
@@ -47,7 +47,7 @@ class LargeWorkload(LifecycleWorkload):
         # In some histories the requests share a turn; in the others only their consequences do.
         self._pause_s = rng.child("pause").choice((0.0, 0.1))
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             *(self._fill, self._fill, self._update_all, self._update_all),
             *(self._roll_back_all, self._scale, self._remove, self._availability),
@@ -57,11 +57,11 @@ class LargeWorkload(LifecycleWorkload):
         """Send requests to one manager, without waiting for the answers in between."""
         host = self._rng.choice(list(self._world.managers()))
         for number, body in enumerate(list(bodies)):
-            self._world.at(self._pause_s * number, partial(self._ask_if_up, host, body))
+            self._world.at(self._pause_s * number, partial(self._submit_if_up, host, body))
 
-    def _ask_if_up(self, host: SimulatedHost, body: Any) -> None:
+    def _submit_if_up(self, host: SimulatedHost, body: Any) -> None:
         if host.is_up:
-            self._ask(host, body)
+            self._submit(host, body)
 
     def _fill(self, store: Store) -> None:
         """Create the secrets and services that are missing."""
@@ -70,7 +70,7 @@ class LargeWorkload(LifecycleWorkload):
         self._send_all(self._create(store) for _ in range(store.count("service"), SERVICES))
 
     def _create(self, store: Store) -> CreateService:
-        self._names += 1
+        self._name_count += 1
         rng = self._rng
         secrets = [SecretReference(one.id, one.spec.name, one.id) for one in store.secrets()]
         task = TaskSpec(
@@ -80,13 +80,13 @@ class LargeWorkload(LifecycleWorkload):
         )
         update = UpdateConfig(parallelism=0, failure_action=FailureAction.ROLLBACK, monitor=5.0)
         mode = Replicated(1 + rng.below(2))
-        return CreateService(ServiceSpec(f"service-{self._names}", task, mode, update=update))
+        return CreateService(ServiceSpec(f"service-{self._name_count}", task, mode, update=update))
 
     def _update_all(self, store: Store) -> None:
         """Update every service, and soon kill all tasks, so that the updates roll back together."""
         command = ("run", str(self._rng.below(1000)))
         self._send_all(
-            changed(one, task=with_container(one.spec, command=command).task)
+            service_update(one, task=with_container(one.spec, command=command).task)
             for one in store.services()
         )
         self._world.at(2.0 + 2.0 * self._rng.random(), self._kill_all)

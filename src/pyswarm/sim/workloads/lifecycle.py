@@ -44,8 +44,8 @@ from pyswarm.sim.workloads.services import (
     SERVICES_MAX,
     Workload,
     activations,
-    changed,
-    forced,
+    forced_update,
+    service_update,
 )
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
@@ -60,7 +60,7 @@ class LifecycleWorkload(Workload):
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.6) -> None:
         super().__init__(world, rng, every_s=every_s)
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             self._create,
             self._scale,
@@ -87,15 +87,15 @@ class LifecycleWorkload(Workload):
             if _is_bad(service) or (status is not None and status.state.is_paused):
                 task = with_container(service.spec, command=("run", "mended")).task
                 task = attrs.evolve(task, force_update=task.force_update + 1)
-                bodies.append(changed(service, task=task, update=None))
-        return self._ask_all(host, bodies)
+                bodies.append(service_update(service, task=task, update=None))
+        return self._send_repairs(host, bodies)
 
     # -- requests
 
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._names += 1
+        self._name_count += 1
         rng = self._rng
         container = ContainerSpec(
             image="simulated",
@@ -113,7 +113,7 @@ class LifecycleWorkload(Workload):
         )
         return CreateService(
             ServiceSpec(
-                name=f"service-{self._names}",
+                name=f"service-{self._name_count}",
                 task=TaskSpec(
                     container=container, restart=RestartPolicy(delay=rng.choice((0.0, 0.5, 2.0)))
                 ),
@@ -129,15 +129,15 @@ class LifecycleWorkload(Workload):
             return None
         number = str(self._rng.below(1000))
         command = ("exit", "1") if self._rng.chance(BAD_SHARE) else ("run", number)
-        return changed(service, task=with_container(service.spec, command=command).task)
+        return service_update(service, task=with_container(service.spec, command=command).task)
 
     def _settings(self, store: Store) -> Any:
         service = self._service(store)
-        return None if service is None else changed(service, update=random_update(self._rng))
+        return None if service is None else service_update(service, update=random_update(self._rng))
 
     def _force(self, store: Store) -> Any:
         service = self._service(store)
-        return None if service is None else forced(service)
+        return None if service is None else forced_update(service)
 
     def _rotate(self, store: Store) -> Any:
         """Replace a service's secrets and configs by others, or by none."""
@@ -153,17 +153,17 @@ class LifecycleWorkload(Workload):
             else (),
             configs=(ConfigReference(config.id, config.spec.name, "config"),),
         )
-        return changed(service, task=spec.task)
+        return service_update(service, task=spec.task)
 
     def _create_payload(self, store: Store) -> Any:
-        self._names += 1
+        self._name_count += 1
         kind = self._rng.choice(("secret", "config"))
         if store.count(kind) >= PAYLOADS_MAX:
             return None
-        sealed = Sealed(1, b"", b"payload", 7, bytes([self._names & 0xFF]))
+        sealed = Sealed(1, b"", b"payload", 7, bytes([self._name_count & 0xFF]))
         if kind == "secret":
-            return CreateSecret(SecretSpec(f"secret-{self._names}"), sealed)
-        return CreateConfig(ConfigSpec(f"config-{self._names}"), sealed)
+            return CreateSecret(SecretSpec(f"secret-{self._name_count}"), sealed)
+        return CreateConfig(ConfigSpec(f"config-{self._name_count}"), sealed)
 
     def _remove_payload(self, store: Store) -> Any:
         """Remove a payload, which is refused while it is in use."""

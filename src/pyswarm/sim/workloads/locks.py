@@ -74,7 +74,7 @@ class LocksWorkload(Workload):
         world.observers.append(self._observe)
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return also the locks that have outlived their callers."""
+        """Also return the locks that have outlived their callers."""
         return super().unsettled(store) + [f"{one.id} has not expired" for one in store.all("lock")]
 
     def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
@@ -100,22 +100,22 @@ class LocksWorkload(Workload):
                 self._lost.append(Violation("one holder", message))
         caller.token = lock.token
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             *(self._acquire, self._acquire, self._acquire, self._release, self._release),
             *(self._write, self._write, self._pause, self._set_clock),
         )
 
-    def _living(self) -> list[_Caller]:
+    def _live_callers(self) -> list[_Caller]:
         return [one for one in self._callers if one.is_alive(self._world.now)]
 
     def _acquire(self, store: Store) -> None:
-        if len(self._living()) >= CALLERS_MAX:
+        if len(self._live_callers()) >= CALLERS_MAX:
             return
         rng, world = self._rng, self._world
-        self._names += 1
+        self._name_count += 1
         caller = _Caller(
-            id=f"caller-{self._names}",
+            id=f"caller-{self._name_count}",
             name=rng.choice(NAMES),
             ttl=rng.choice((1.0, 3.0, 8.0)),
             host=rng.choice(list(world.managers())),
@@ -125,7 +125,7 @@ class LocksWorkload(Workload):
         self._callers.append(caller)
 
         def answered(lock: Lock | None, error: SwarmError | None) -> None:
-            self._answered(lock, error)
+            self._on_answer(lock, error)
             if lock is None:
                 caller.has_ended = True
             else:
@@ -151,23 +151,23 @@ class LocksWorkload(Workload):
         world.at(caller.ttl * RENEW_FRACTION, lambda: self._renew(caller))
 
     def _release(self, store: Store) -> None:
-        if living := self._living():
+        if living := self._live_callers():
             caller = self._rng.choice([one for one in living if one.token] or living)
             caller.has_ended = True
-            self._send(caller, ReleaseLock(caller.id), self._answered)
+            self._send(caller, ReleaseLock(caller.id), self._on_answer)
 
     def _write(self, store: Store) -> None:
-        """Write through a recent lease, as a caller does that has not noticed its loss."""
+        """Write through a recent lease, like a caller that has not noticed losing it."""
         if holders := [one for one in self._callers if one.token][-CALLERS_MAX:]:
             caller = self._rng.choice(holders)
-            self._names += 1
+            self._name_count += 1
             labels = {LOCK_LABEL: caller.name, TOKEN_LABEL: str(caller.token)}
-            body = CreateConfig(ConfigSpec(f"write-{self._names}", labels=labels), PAYLOAD)
+            body = CreateConfig(ConfigSpec(f"write-{self._name_count}", labels=labels), PAYLOAD)
             scope = RequestScope((Fence(caller.name, caller.token),))
-            self._send(caller, body, self._answered, scope)
+            self._send(caller, body, self._on_answer, scope)
 
     def _pause(self, store: Store) -> None:
-        if living := self._living():
+        if living := self._live_callers():
             caller = self._rng.choice(living)
             caller.paused_until = self._world.now + self._rng.uniform(0, 2 * caller.ttl)
 

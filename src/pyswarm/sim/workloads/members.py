@@ -45,7 +45,7 @@ from pyswarm.sim.workloads.services import (
     MANAGERS_MIN,
     Workload,
     activations,
-    changed_node,
+    node_update,
 )
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
@@ -71,7 +71,7 @@ class MemberWorkload(Workload):
         self._waiting: dict[str, None] = {}
         """Names of hosts that ask to join and were not admitted yet."""
         self._leaving: dict[str, None] = {}
-        self._ghosts = 0
+        self._dead_joiners = 0
         self._forged = 0
         self._certified: dict[str, Identity] = {}
         """The last certificate that each node had as a manager. It cannot be revoked."""
@@ -82,17 +82,17 @@ class MemberWorkload(Workload):
         if isinstance(effect, Halted) and effect.reason == "left":
             host.disk.wipe()
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             self._create,
             self._availability,
             self._role,
             self._role,
-            self._several_roles,
+            self._change_several_roles,
             self._label,
             self._join,
             self._join,
-            self._ghost,
+            self._join_and_die,
             self._leave,
             self._leave,
             self._flap,
@@ -109,33 +109,33 @@ class MemberWorkload(Workload):
         if store.count("service") >= 2:
             return None
         mode = Replicated(6) if not store.count("service") else Global()
-        self._names += 1
+        self._name_count += 1
         container = ContainerSpec(image="simulated", command=("run",))
         return CreateService(
-            ServiceSpec(name=f"service-{self._names}", task=TaskSpec(container), mode=mode)
+            ServiceSpec(name=f"service-{self._name_count}", task=TaskSpec(container), mode=mode)
         )
 
     def _label(self, store: Store) -> Any:
         node = self._rng.choice(list(store.nodes()))
         labels = {"zone": self._rng.choice(("a", "b"))}
-        return changed_node(node, labels=labels)
+        return node_update(node, labels=labels)
 
-    def _several_roles(self, store: Store) -> Any:
+    def _change_several_roles(self, store: Store) -> Any:
         """Request two promotions and two demotions that share a turn."""
         managers = sum(node.should_be_manager for node in store.nodes())
         hosts = list(self._world.managers())
-        for node in self._some(list(store.nodes()), 4):
+        for node in self._sample(list(store.nodes()), 4):
             is_manager = node.should_be_manager
             if managers <= MANAGERS_MIN if is_manager else managers >= MANAGERS_MAX:
                 continue
             managers += -1 if is_manager else 1
             role = Role.WORKER if is_manager else Role.MANAGER
-            body = changed_node(node, desired_role=role)
+            body = node_update(node, desired_role=role)
             self.asked += 1
-            self._world.request(self._rng.choice(hosts), body, self._answered)
+            self._world.request(self._rng.choice(hosts), body, self._on_answer)
         return None
 
-    def _some(self, nodes: list[Node], most: int) -> list[Node]:
+    def _sample(self, nodes: list[Node], most: int) -> list[Node]:
         self._rng.shuffle(nodes)
         return nodes[:most]
 
@@ -146,21 +146,21 @@ class MemberWorkload(Workload):
             host = self._world.add_host(name)
             managers = sum(one.should_be_manager for one in store.nodes())
             should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
-            self._let_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
+            self._start_joining(host, Role.MANAGER if should_be_manager else Role.WORKER)
         return None
 
-    def _let_join(self, host: SimulatedHost, role: Role) -> None:
+    def _start_joining(self, host: SimulatedHost, role: Role) -> None:
         self._waiting[host.name] = None
         self._ask_to_join(host, role)
 
-    def _ghost(self, store: Store) -> Any:
+    def _join_and_die(self, store: Store) -> Any:
         """Add a host that dies before it receives the answer."""
-        if self._ghosts >= 2:
+        if self._dead_joiners >= 2:
             return None
-        self._ghosts += 1
+        self._dead_joiners += 1
         root = store.swarm.root_ca
         token = self._rng.choice((root.manager_token, root.worker_token))
-        return JoinNode(token, addr=f"ghost-{self._ghosts}:2377")
+        return JoinNode(token, addr=f"ghost-{self._dead_joiners}:2377")
 
     def _leave(self, store: Store) -> Any:
         """Let a host leave, as ``cluster.leave(force=True)`` does."""
@@ -177,27 +177,29 @@ class MemberWorkload(Workload):
             if len(managers) <= MANAGERS_MIN:
                 return None
         self._leaving[host.name] = None
-        self._go(host)
+        self._start_leaving(host)
         return None
 
-    def _go(self, host: SimulatedHost) -> None:
-        """Leave the Raft group first, then leave. A host that is down continues after its
+    def _start_leaving(self, host: SimulatedHost) -> None:
+        """Leave the Raft group first, and then the swarm. A host that is down continues after its
         return."""
         if host.disk.record is None:
             return
         machine = host.machine
         if machine is None:
-            self._world.at(ASK_AGAIN_S, lambda: self._go(host))
+            self._world.at(ASK_AGAIN_S, lambda: self._start_leaving(host))
         elif machine.manager is None:
             self._world.call(host, Leave(), lambda value, error: None)
-            self._world.at(ASK_AGAIN_S, lambda: self._go(host))
+            self._world.at(ASK_AGAIN_S, lambda: self._start_leaving(host))
         else:
             self._world.request(
-                host, LeaveNode(host.node_id, True), lambda value, error: self._stay(host, error)
+                host,
+                LeaveNode(host.node_id, True),
+                lambda value, error: self._cancel_leaving(host, error),
             )
             self._wait_for_demotion(host, host.life, self._world.now + ASK_AGAIN_S)
 
-    def _stay(self, host: SimulatedHost, error: SwarmError | None) -> None:
+    def _cancel_leaving(self, host: SimulatedHost, error: SwarmError | None) -> None:
         if isinstance(error, FailedPrecondition):
             self._leaving.pop(host.name, None)  # it is the last manager
 
@@ -207,7 +209,7 @@ class MemberWorkload(Workload):
         if host.name not in self._leaving:
             return
         if is_done or self._world.now >= until:
-            self._go(host)
+            self._start_leaving(host)
         else:
             self._world.at(POLL_S, lambda: self._wait_for_demotion(host, life, until))
 
@@ -237,7 +239,7 @@ class MemberWorkload(Workload):
         if chosen is None or len(workers) < 2:
             return None
         if chosen.left_seat:
-            return changed_node(chosen, desired_role=Role.WORKER)
+            return node_update(chosen, desired_role=Role.WORKER)
         self.removed[chosen.id] = None
         return RemoveNode(chosen.id)
 
@@ -268,13 +270,13 @@ class MemberWorkload(Workload):
         return None
 
     def wrong(self) -> list[Violation]:
-        """Return also the forged requests that were granted."""
+        """Also return a violation for each forged request that was granted."""
         stores = [host.machine.store for host in self._world.managers() if host.machine]
         forged = any(one.spec.name == FORGED for store in stores for one in store.configs())
         found = [Violation("only managers ask", "a forged request was granted")] if forged else []
         return super().wrong() + found
 
-    # -- the end
+    # -- convergence
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair the membership as users would; return whether anything was wrong.
@@ -284,16 +286,18 @@ class MemberWorkload(Workload):
         """
         if any(self._world.hosts[name].identity is None for name in self._waiting):
             return True  # a host still asks to join
-        living = activations(self._living(store))
-        bodies = [*self._promotions(store), *living, *self._farewells(store)]
+        living = activations(self._remaining_nodes(store))
+        bodies = [*self._promotions(store), *living, *self._removals(store)]
         hosts = self._world.hosts.values()
-        return self._ask_all(host, bodies) or any(self._still_leaves(one, store) for one in hosts)
+        return self._send_repairs(host, bodies) or any(
+            self._is_still_leaving(one, store) for one in hosts
+        )
 
-    def _still_leaves(self, host: SimulatedHost, store: Store) -> bool:
+    def _is_still_leaving(self, host: SimulatedHost, store: Store) -> bool:
         is_leaving = host.name in self._leaving and host.disk.record is not None and host.is_up
         return is_leaving and not self._is_lost(host, store)
 
-    def _living(self, store: Store) -> list[Node]:
+    def _remaining_nodes(self, store: Store) -> list[Node]:
         """Return the nodes that will stay."""
         here = {
             host.node_id
@@ -316,20 +320,20 @@ class MemberWorkload(Workload):
         )
 
     def _promotions(self, store: Store) -> Iterator[Any]:
-        living = self._living(store)
+        living = self._remaining_nodes(store)
         managers = [one for one in living if one.spec.desired_role is Role.MANAGER]
         others = [one for one in living if one.spec.desired_role is Role.WORKER]
         for node in others[: max(0, MANAGERS_MIN - len(managers))]:
-            yield changed_node(node, desired_role=Role.MANAGER)
+            yield node_update(node, desired_role=Role.MANAGER)
 
-    def _farewells(self, store: Store) -> Iterator[Any]:
-        staying = {node.id for node in self._living(store)}
-        staying |= {one.node_id for one in self._world.up() if self._still_leaves(one, store)}
+    def _removals(self, store: Store) -> Iterator[Any]:
+        staying = {node.id for node in self._remaining_nodes(store)}
+        staying |= {one.node_id for one in self._world.up() if self._is_still_leaving(one, store)}
         for node in store.nodes():
             if node.id in staying:
                 continue
             if node.spec.desired_role is Role.MANAGER:
-                yield changed_node(node, desired_role=Role.WORKER)
+                yield node_update(node, desired_role=Role.WORKER)
             else:
                 self.removed[node.id] = None
                 yield RemoveNode(node.id, True)

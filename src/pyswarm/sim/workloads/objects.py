@@ -34,20 +34,27 @@ class ObjectWorkload(Workload):
         self._watch_rng = rng.child("watcher")
         self._cursor = ObjectCursor(KIND)
         self._mirror = ObjectMirror()
-        self._manager: Manager | None = None  # which the cursor reads
+        self._manager: Manager | None = None  # the manager whose store the cursor reads
         self._bookmark: Bookmark | None = None
         self._read_version = 0
         self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
         self._removed: dict[str, None] = {}
-        self.changes: int = 0  # how many the watcher has received
+        self.changes: int = 0  # the number of changes that the watcher has received
 
     def start(self) -> None:
         """Begin to send requests and to watch."""
         super().start()
         self._watch()
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
-        return (self._open, self._open, self._close, self._close, self._transfer, self._settle)
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        return (
+            self._open,
+            self._open,
+            self._close,
+            self._close,
+            self._transfer,
+            self._empty_account,
+        )
 
     def _open(self, store: Store) -> Any:
         return CreateObject(KIND, self._rng.choice(NAMES), b"0")
@@ -66,13 +73,13 @@ class ObjectWorkload(Workload):
         source = self._rng.choice(accounts)
         target = self._rng.choice([one for one in accounts if one is not source])
         amount = _balance(source) if everything else 1 + self._rng.below(9)
-        return Together((_adding(source, -amount), _adding(target, amount)))
+        return Together((_with_amount_added(source, -amount), _with_amount_added(target, amount)))
 
-    def _settle(self, store: Store) -> Any:
+    def _empty_account(self, store: Store) -> Any:
         return self._transfer(store, everything=True)
 
-    def _answered(self, value: Any, error: Any) -> None:
-        super()._answered(None, error)  # accounts that were confirmed may be closed again
+    def _on_answer(self, value: Any, error: Any) -> None:
+        super()._on_answer(None, error)  # accounts that were confirmed may be closed again
 
     def _watch(self) -> None:
         self._world.at(WATCH_EVERY_S, self._watch)
@@ -130,5 +137,5 @@ def _balance(account: Resource) -> int:
     return int(account.spec.payload)
 
 
-def _adding(account: Resource, amount: int) -> UpdateObject:
+def _with_amount_added(account: Resource, amount: int) -> UpdateObject:
     return UpdateObject(account.id, account.generation, b"%d" % (_balance(account) + amount))

@@ -44,7 +44,7 @@ from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
 from pyswarm.model.requests import CreateService, MoveTasks
 from pyswarm.node import Published
 from pyswarm.node.rebalancing import plan_moves
-from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node
+from pyswarm.sim.workloads.services import Workload, activations, node_update, service_update
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Change, Commit, Store
 
@@ -70,11 +70,16 @@ class PlacementWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._rules = (NeverBeside(), LongerPauses(), NoGap(), SmallSteps())
+        self._rules = (
+            AntiAffinityHolds(),
+            RestartDelaysGrow(),
+            SuccessorRunsFirst(),
+            RebalanceRespectsParallelism(),
+        )
         for rule in self._rules:
             world.observers.append(rule.observe)
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             self._create,
             self._create,
@@ -100,8 +105,8 @@ class PlacementWorkload(Workload):
             task = service.spec.task
             if task.container == FAILS or (waits and task.placement.constraints):
                 task = attrs.evolve(task, container=RUNS, placement=Placement())
-                bodies.append(changed(service, task=task))
-        return self._ask_all(host, bodies)
+                bodies.append(service_update(service, task=task))
+        return self._send_repairs(host, bodies)
 
     def _placement(self, name: str) -> Placement:
         others = [text for text in CONSTRAINTS if not text.endswith(f" {name}")]
@@ -133,7 +138,7 @@ class PlacementWorkload(Workload):
         if service is None:
             return None
         task = attrs.evolve(service.spec.task, placement=self._placement(service.spec.name))
-        return changed(service, task=task)
+        return service_update(service, task=task)
 
     def _rebalance(self, store: Store) -> Any:
         moves = plan_moves(store, now=store.stamp)
@@ -147,7 +152,7 @@ class PlacementWorkload(Workload):
         labels = {"rack": self._rng.choice(RACKS)} if self._rng.chance(0.8) else {}
         if self._rng.chance(0.3):
             labels[DRAIN_ORDER] = str(self._rng.choice(tuple(UpdateOrder)))
-        return changed_node(node, labels=labels)
+        return node_update(node, labels=labels)
 
 
 class CommitCheck(ABC):
@@ -161,21 +166,21 @@ class CommitCheck(ABC):
         commit = effect.commit if isinstance(effect, Published) else None
         if commit is not None and commit.version > self._version:
             self._version = commit.version
-            self._look(commit)
+            self._check_commit(commit)
 
     @abstractmethod
-    def _look(self, commit: Commit) -> None:
+    def _check_commit(self, commit: Commit) -> None:
         """Add the violations in ``commit`` to ``found``."""
 
 
-class LongerPauses(CommitCheck):
+class RestartDelaysGrow(CommitCheck):
     """Each failure in a slot lengthens the pause before its next task."""
 
     def __init__(self) -> None:
         super().__init__()
         self._pauses: dict[tuple[str, int, str, int], list[float]] = {}
 
-    def _look(self, commit: Commit) -> None:
+    def _check_commit(self, commit: Commit) -> None:
         for change in commit.changes:
             if change.kind != "task" or change.old is not None or change.new is None:
                 continue
@@ -196,7 +201,7 @@ class LongerPauses(CommitCheck):
                 self.found.append(Violation("back-off", text))
 
 
-class NoGap(CommitCheck):
+class SuccessorRunsFirst(CommitCheck):
     """No drain (if start-first) or rebalance stops a running task before its successor runs.
 
     This holds once all managers know how to start successors first."""
@@ -206,7 +211,7 @@ class NoGap(CommitCheck):
         self._objects: dict[str, Any] = {}
         self._format = 1
 
-    def _look(self, commit: Commit) -> None:
+    def _check_commit(self, commit: Commit) -> None:
         for change in commit.changes:
             if change.kind in ("node", "service", "task") and change.new is not None:
                 self._objects[change.id] = change.new
@@ -237,7 +242,7 @@ class NoGap(CommitCheck):
         self.found.append(Violation("gap", text))
 
 
-class SmallSteps(CommitCheck):
+class RebalanceRespectsParallelism(CommitCheck):
     """A rebalance moves no more tasks of a service at once than the update parallelism."""
 
     def __init__(self) -> None:
@@ -245,7 +250,7 @@ class SmallSteps(CommitCheck):
         self._limits: dict[str, int] = {}
         self._moving: dict[str, dict[str, None]] = {}
 
-    def _look(self, commit: Commit) -> None:
+    def _check_commit(self, commit: Commit) -> None:
         for change in commit.changes:
             if change.kind == "service" and change.new is not None:
                 self._limits[change.id] = change.new.spec.update.parallelism
@@ -265,14 +270,14 @@ class SmallSteps(CommitCheck):
             moving.pop(task.id, None)
 
 
-class NeverBeside(CommitCheck):
+class AntiAffinityHolds(CommitCheck):
     """No task is placed beside one of a service that it excludes, or that excludes it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._nodes: dict[str, dict[str, Task]] = {}
 
-    def _look(self, commit: Commit) -> None:
+    def _check_commit(self, commit: Commit) -> None:
         placed = [task for change in commit.changes for task in self._apply(change)]
         for task in placed:
             for other in self._nodes[task.node_id].values():

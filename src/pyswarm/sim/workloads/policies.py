@@ -18,7 +18,7 @@ from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.requests import CreateService
 from pyswarm.node import Published
 from pyswarm.sim.workloads.capacity import CapacityWorkload
-from pyswarm.sim.workloads.services import changed_node
+from pyswarm.sim.workloads.services import node_update
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
 
@@ -35,7 +35,7 @@ class PolicyWorkload(CapacityWorkload):
         self._checked = 0  # the version of the last commit that was checked
         world.observers.append(self._observe)
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         creates = (self._create,) * 4
         return (*creates, self._update, self._scale, self._remove, self._label, self._availability)
 
@@ -58,9 +58,9 @@ class PolicyWorkload(CapacityWorkload):
         if store.count("service") >= SERVICES_MAX:
             return None
         rng = self._rng
-        self._names += 1
+        self._name_count += 1
         spec = service_spec(
-            f"service-{self._names}",
+            f"service-{self._name_count}",
             image="simulated",
             command=("run", "1"),
             replicas=1 + rng.below(REPLICAS_MAX),
@@ -78,4 +78,4 @@ class PolicyWorkload(CapacityWorkload):
     def _label(self, store: Store) -> Any:
         node: Node = self._rng.choice(list(store.nodes()))
         labels = {"disk": "ssd", f"{TAINT_PREFIX}gpu": "true"}
-        return changed_node(node, labels={k: v for k, v in labels.items() if self._rng.chance(0.5)})
+        return node_update(node, labels={k: v for k, v in labels.items() if self._rng.chance(0.5)})

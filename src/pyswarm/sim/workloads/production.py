@@ -30,7 +30,13 @@ from pyswarm.model import (
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
 from pyswarm.node.stacks import ChosenVersion, deployment_steps, with_chosen_versions
 from pyswarm.secretstore import Kind
-from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node, forced
+from pyswarm.sim.workloads.services import (
+    Workload,
+    activations,
+    forced_update,
+    node_update,
+    service_update,
+)
 from pyswarm.sim.world import SimulatedHost
 from pyswarm.store import Store
 
@@ -49,16 +55,16 @@ class ProductionWorkload(Workload):
     """Deploys a stack, then changes it as users do."""
 
     production: Production
-    _is_mended = False
+    _is_repaired = False
     _refusal: SwarmError | None = None
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (self._add_or_remove, self._force, self._availability)
 
-    def _body(self, host: SimulatedHost) -> Any:
+    def _next_request(self, host: SimulatedHost) -> Any:
         assert host.machine is not None and host.machine.manager is not None
         store = host.machine.manager.store
-        return (self._first(store) or super()._body(host)) if store.has_swarm else None
+        return (self._first(store) or super()._next_request(host)) if store.has_swarm else None
 
     def _first(self, store: Store) -> Any:
         """Return the first requests: for the nodes' labels, then for the deployment."""
@@ -66,7 +72,7 @@ class ProductionWorkload(Workload):
         for number, node in enumerate(store.nodes() if labels else ()):
             wanted = dict(labels[number % len(labels)])
             if node.spec.labels != wanted:
-                return changed_node(node, labels=wanted)
+                return node_update(node, labels=wanted)
         return None if store.count("service") else self._deploy(store)
 
     def _deploy(self, store: Store) -> Together:
@@ -94,14 +100,14 @@ class ProductionWorkload(Workload):
         if service is None or wanted is None or not isinstance(wanted.mode, Replicated):
             return None
         replicas = wanted.mode.replicas - 1 + self._rng.below(3)
-        return changed(service, mode=Replicated(max(replicas, 0)))
+        return service_update(service, mode=Replicated(max(replicas, 0)))
 
     def _force(self, store: Store) -> Any:
         """Replace a service's tasks, unless one finds no node: the update would never end."""
         service = self._service(store)
-        if service is None or any(map(_waits, store.tasks_of_service(service.id))):
+        if service is None or any(map(_is_unplaced, store.tasks_of_service(service.id))):
             return None
-        return forced(service)
+        return forced_update(service)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Restore the file's deployment and numbers of replicas, and let all nodes take tasks."""
@@ -109,30 +115,32 @@ class ProductionWorkload(Workload):
         for service in store.services():
             wanted = self.production.stack.services[service.spec.name].mode
             if service.spec.mode != wanted:
-                bodies.append(changed(service, mode=wanted))
-        self._is_mended = not self._ask_all(host, filter(None, bodies))
-        return not self._is_mended
+                bodies.append(service_update(service, mode=wanted))
+        self._is_repaired = not self._send_repairs(host, filter(None, bodies))
+        return not self._is_repaired
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return whether the requests of :meth:`mend` are still in progress, or were refused."""
-        return [] if self._is_mended else [f"the file is not deployed: {self._refusal}"]
+        """Report the requests of :meth:`mend` that are still in progress, or were refused."""
+        return [] if self._is_repaired else [f"the file is not deployed: {self._refusal}"]
 
-    def _answered(self, value: Any, error: SwarmError | None) -> None:
+    def _on_answer(self, value: Any, error: SwarmError | None) -> None:
         self._refusal = error or self._refusal
-        super()._answered(value, error)
+        super()._on_answer(value, error)
 
     def wrong(self) -> list[Violation]:
         """Return the services that find no node at the end, with all nodes in use."""
         found, leader = super().wrong(), self._world.leader()
-        if not self._is_mended or leader is None or leader.machine is None:
+        if not self._is_repaired or leader is None or leader.machine is None:
             return found
         waiting = {
-            task.service_name: task.err for task in leader.machine.store.tasks() if _waits(task)
+            task.service_name: task.err
+            for task in leader.machine.store.tasks()
+            if _is_unplaced(task)
         }
         return found + [Violation("placement", f"{name}: {why}") for name, why in waiting.items()]
 
 
-def _waits(task: Task) -> bool:
+def _is_unplaced(task: Task) -> bool:
     """Return whether ``task`` finds no node."""
     return bool(task.err) and not task.node_id
 
@@ -146,7 +154,7 @@ def _external(kind: str, name: str) -> Step:
 
 
 def _simulated(spec: ServiceSpec) -> ServiceSpec:
-    """Return ``spec`` without what only a container would notice, and what only takes time."""
+    """Return ``spec`` without the settings that affect only containers, or only take time."""
     container = spec.task.container
     assert container is not None
     container = attrs.evolve(

@@ -50,7 +50,7 @@ from pyswarm.node.formation import (
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Configuration
 from pyswarm.sim.faults import Faults
-from pyswarm.sim.workloads.services import Setting, Workload, changed_node, forced
+from pyswarm.sim.workloads.services import Setting, Workload, forced_update, node_update
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
 
@@ -61,8 +61,9 @@ JOIN_S = 2.0  # how long a replica waits for the answer to its join request
 DNS_LAG_MAX_S = 4.0
 REMOVE_AFTER_S = 5.0  # shorter than in production, so that histories reach it
 OUTAGE_S = 25.0  # long enough for a replica to be declared down, and then removed
-REPLACED_WITHIN_S = 12.0  # a stale DNS answer, a join and the leader's patience, with some slack
-RESTART_S = 2.0  # a restart that must not cost a replica its vote
+# Allows for a stale DNS answer, a join and the leader's timeout, with some slack.
+REPLACED_WITHIN_S = 12.0
+RESTART_S = 2.0  # the length of a restart that must not cost a replica its vote
 UNREACHABLE = NoAnswer("unreachable", "simulated")
 
 Steps = Iterator[None]
@@ -225,7 +226,7 @@ class ReplicaWorkload(Workload):
         yield from _until(partial(_is_ready, host))
         self._protected = ""
 
-    # -- what the steps are made of
+    # -- building blocks of the steps
 
     def _add_replica(self, also_listed: Sequence[str] = ()) -> SimulatedHost:
         self._hosts_added += 1
@@ -342,19 +343,19 @@ class ReplicaWorkload(Workload):
 
     # -- the clients
 
-    def _body(self, host: SimulatedHost) -> Any:
+    def _next_request(self, host: SimulatedHost) -> Any:
         assert host.machine is not None
         service = host.machine.store.by_name("service", "web")
         if service is None:
             task = TaskSpec(container=ContainerSpec(image="web"))
             return CreateService(ServiceSpec(name="web", task=task, mode=Replicated(3)))
         if self._rng.chance(0.15):
-            return forced(service)
+            return forced_update(service)
         payload = Sealed(1, b"nonce", b"data", 4, b"digest")
         return CreateConfig(ConfigSpec(name=f"config-{self.asked}"), payload)
 
-    def _answered(self, value: Any, error: SwarmError | None) -> None:
-        super()._answered(value, error)
+    def _on_answer(self, value: Any, error: SwarmError | None) -> None:
+        super()._on_answer(value, error)
         if error is not None or value is None:
             return
         holders = sum(host.disk.last_index > 0 for host in self._world.hosts.values())
@@ -374,7 +375,8 @@ class ReplicaWorkload(Workload):
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is Halted and effect.reason == "stopped":
             self._stopped_at[host.node_id] = self._world.wall(host)
-        elif type(effect) is Halted and not self._acknowledged:  # it crashed while it founded
+        # It crashed while it was founding the swarm.
+        elif type(effect) is Halted and not self._acknowledged:
             self._world.at(0.0, partial(self._world.wipe, host))
         elif type(effect) is Halted:
             self._violate("replicas keep running", f"{host.name} halts: {effect.reason}")
@@ -440,9 +442,9 @@ class ReplicaWorkload(Workload):
         here = [one.node_id for one in self._world.hosts.values()]
         dead = [node for node in store.nodes() if node.id not in here]
         for node in dead:
-            demotion = changed_node(node, desired_role=Role.WORKER)
+            demotion = node_update(node, desired_role=Role.WORKER)
             body = demotion if node.should_be_manager else RemoveNode(node.id, True)
-            self._world.request(host, body, super()._answered)
+            self._world.request(host, body, super()._on_answer)
         return bool(dead)
 
 

@@ -73,40 +73,41 @@ JOIN_AGAIN_S = 3.0  # how long a host that was not admitted waits before it asks
 
 @attrs.frozen(kw_only=True)
 class Setting:
-    """How a workload sets up its world; by default nothing is special."""
+    """The options with which a workload sets up its world."""
 
     tick_s: float = TICK_S
     """The length of a Raft tick. The intervals of faults and requests, and the time in which a
     swarm must converge, grow with it."""
     lasts_s: float | None = None
-    """How long the faults of a history last, whatever its caller asks for; None: as asked."""
+    """How long the faults of a history last, overriding the caller's value. None keeps that
+    value."""
     spec: SwarmSpec = SwarmSpec()
     root: RootCAState | None = None
     faults: Faults | None = None
-    """The faults of every history; None: drawn from its seed."""
+    """The faults of every history. If this is None, they are drawn from its seed."""
 
 
-def changed(service: Service, **fields: Any) -> UpdateService:
+def service_update(service: Service, **fields: Any) -> UpdateService:
     """Return the request that changes these fields of ``service``'s spec."""
     return UpdateService(service.id, service.version, attrs.evolve(service.spec, **fields))
 
 
-def changed_node(node: Node, **fields: Any) -> UpdateNode:
+def node_update(node: Node, **fields: Any) -> UpdateNode:
     """Return the request that changes these fields of ``node``'s spec."""
     return UpdateNode(node.id, node.version, attrs.evolve(node.spec, **fields))
 
 
-def forced(service: Service) -> UpdateService:
+def forced_update(service: Service) -> UpdateService:
     """Return the request that replaces the tasks of ``service``."""
     task = service.spec.task
-    return changed(service, task=attrs.evolve(task, force_update=task.force_update + 1))
+    return service_update(service, task=attrs.evolve(task, force_update=task.force_update + 1))
 
 
 def activations(nodes: Iterable[Node]) -> Iterator[UpdateNode]:
     """Yield the requests that let all ``nodes`` take tasks."""
     for node in nodes:
         if node.spec.availability is not Availability.ACTIVE:
-            yield changed_node(node, availability=Availability.ACTIVE)
+            yield node_update(node, availability=Availability.ACTIVE)
 
 
 class Workload:
@@ -127,7 +128,7 @@ class Workload:
         self.every_s = every_s
         self.faults: Faults = Faults.none()
         """The faults of this history; the simulation sets them."""
-        self._names = 0
+        self._name_count = 0
         self._stopped = False
         self.asked: int = 0
         self.confirmed: list[tuple[str, str, int]] = []
@@ -142,39 +143,39 @@ class Workload:
 
     def start(self) -> None:
         """Begin to send requests."""
-        self._again()
+        self._schedule_next()
 
     def stop(self) -> None:
         """Send no more requests."""
         self._stopped = True
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """Repair what cannot converge; return whether anything was wrong. Here that is nodes which
-        take no tasks, while a task finds no node."""
+        """Repair whatever keeps the swarm from converging, and return whether there was anything.
+        By default, this activates drained and paused nodes if a task finds no node."""
         waits = any(task.err and not task.node_id for task in store.tasks())
-        return waits and self._ask_all(host, activations(store.nodes()))
+        return waits and self._send_repairs(host, activations(store.nodes()))
 
-    def _ask_all(self, host: SimulatedHost, bodies: Iterable[Any]) -> bool:
+    def _send_repairs(self, host: SimulatedHost, bodies: Iterable[Any]) -> bool:
         """Send requests that repair something; return whether there were any."""
         found = list(bodies)
         for body in found:
-            self._world.request(host, body, self._answered)
+            self._world.request(host, body, self._on_answer)
         return bool(found)
 
     def wrong(self) -> list[Violation]:
-        """Return violations of rules about requests."""
+        """Return the violations of this workload's own rules since the last call."""
         found, self._lost = self._lost, []
         return found
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return what has not converged yet, beside services and nodes."""
+        """Describe everything that has not converged yet, other than services and nodes."""
         here = [host.node_id for host in self._world.hosts.values()]
         return [f"no host is node {node.id}" for node in store.nodes() if node.id not in here]
 
-    def _again(self) -> None:
-        self._world.at(2 * self.every_s * self._times.random(), self._act)
+    def _schedule_next(self) -> None:
+        self._world.at(2 * self.every_s * self._times.random(), self._send_random_request)
 
-    def _act(self) -> None:
+    def _send_random_request(self) -> None:
         if self._stopped:
             return
         rng = self._world.decisions.take("request")
@@ -182,14 +183,14 @@ class Workload:
         if rng is not None and hosts:
             self._rng = rng
             host = rng.choice(hosts)
-            body = self._body(host)
+            body = self._next_request(host)
             if body is not None:
-                self._ask(host, body)
+                self._submit(host, body)
                 if isinstance(body, UpdateService) and self._rng.chance(0.2):
-                    self._ask(self._rng.choice(hosts), self._beside(body))
-        self._again()
+                    self._submit(self._rng.choice(hosts), self._conflicting_update(body))
+        self._schedule_next()
 
-    def _ask(self, host: SimulatedHost, body: Any) -> None:
+    def _submit(self, host: SimulatedHost, body: Any) -> None:
         self.asked += 1
         replaces = isinstance(body, UpdateService) and not body.resume  # resuming twice is harmless
         base = (body.service_id, body.version) if replaces else None
@@ -200,28 +201,28 @@ class Workload:
                     message = f"two updates replaced version {base[1]} of {value.spec.name}"
                     self._lost.append(Violation("no lost updates", message))
                 self._replaced[base] = None
-            self._answered(value, error)
+            self._on_answer(value, error)
 
         self._world.request(host, body, answered)
 
-    def _beside(self, body: UpdateService) -> UpdateService:
-        """Return the request of another person who saw the same version of the service."""
+    def _conflicting_update(self, body: UpdateService) -> UpdateService:
+        """Return a conflicting request by another user who saw the same version of the service."""
         if body.spec is None:
             return body
         return attrs.evolve(body, spec=attrs.evolve(body.spec, labels={"by": str(self.asked)}))
 
-    def _answered(self, value: Any, error: SwarmError | None) -> None:
+    def _on_answer(self, value: Any, error: SwarmError | None) -> None:
         if error is not None:
             self.refused[error.code] = self.refused.get(error.code, 0) + 1
         elif value is not None:
             self.confirmed.append((type(value).__name__.lower(), value.id, value.version))
 
-    def _body(self, host: SimulatedHost) -> Any:
+    def _next_request(self, host: SimulatedHost) -> Any:
         assert host.machine is not None and host.machine.manager is not None
         store = host.machine.manager.store
-        return self._rng.choice(self._kinds())(store) if store.has_swarm else None
+        return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         """Return the functions that create requests; frequent ones are repeated."""
         return (
             self._create,
@@ -252,7 +253,7 @@ class Workload:
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._names += 1
+        self._name_count += 1
         rng = self._rng
         replicated = rng.chance(0.8)
         mode = Replicated(rng.below(REPLICAS_MAX)) if replicated else Global()
@@ -262,7 +263,7 @@ class Workload:
         reserved = Resources(nano_cpus=rng.choice((0, 0, 500_000_000)))
         return CreateService(
             ServiceSpec(
-                name=f"service-{self._names}",
+                name=f"service-{self._name_count}",
                 task=TaskSpec(
                     container=ContainerSpec(
                         image="simulated",
@@ -292,14 +293,14 @@ class Workload:
         service = self._service(store)
         if service is None or not isinstance(service.spec.mode, Replicated):
             return None
-        return changed(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
+        return service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
 
     def _update(self, store: Store) -> Any:
         service = self._service(store)
         if service is None or service.spec.task.container is None:
             return None
         command = ("run", str(self._rng.below(1000)))
-        return changed(service, task=with_container(service.spec, command=command).task)
+        return service_update(service, task=with_container(service.spec, command=command).task)
 
     def _roll_back(self, store: Store) -> Any:
         service = self._service(store)
@@ -316,26 +317,26 @@ class Workload:
         wanted = self._rng.choice(
             (Availability.ACTIVE, Availability.ACTIVE, Availability.PAUSE, Availability.DRAIN)
         )
-        return changed_node(node, availability=wanted)
+        return node_update(node, availability=wanted)
 
     def _create_network(self, store: Store) -> Any:
         if store.count("network") >= NETWORKS_MAX + 3:
             return None
-        self._names += 1
-        return CreateNetwork(NetworkSpec(name=f"network-{self._names}"))
+        self._name_count += 1
+        return CreateNetwork(NetworkSpec(name=f"network-{self._name_count}"))
 
     def _remove_network(self, store: Store) -> Any:
         mine = [one for one in store.networks() if one.spec.name.startswith("network-")]
         return RemoveNetwork(self._rng.choice(mine).id) if mine else None
 
     def _create_payload(self, store: Store) -> Any:
-        self._names += 1
+        self._name_count += 1
         sealed = Sealed(1, b"", b"simulated", 9, b"")
         if self._rng.chance(0.5):
             if store.count("secret") < PAYLOADS_MAX:
-                return CreateSecret(SecretSpec(name=f"secret-{self._names}"), sealed)
+                return CreateSecret(SecretSpec(name=f"secret-{self._name_count}"), sealed)
         elif store.count("config") < PAYLOADS_MAX:
-            return CreateConfig(ConfigSpec(name=f"config-{self._names}"), sealed)
+            return CreateConfig(ConfigSpec(name=f"config-{self._name_count}"), sealed)
         return None
 
     def _remove_payload(self, store: Store) -> Any:
@@ -357,7 +358,7 @@ class Workload:
             role, allowed = Role.WORKER, len(voters - {node.id}) >= MANAGERS_MIN
         else:
             role, allowed = Role.MANAGER, sum(one.should_be_manager for one in nodes) < MANAGERS_MAX
-        return changed_node(node, desired_role=role) if allowed else None
+        return node_update(node, desired_role=role) if allowed else None
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
         """Return the ids of the voters that will stay; none without a leader."""

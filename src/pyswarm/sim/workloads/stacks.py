@@ -51,13 +51,13 @@ NUMBER = "deployment"  # the label with the number of the deployment
 class StackWorkload(Workload):
     """Random deployments, rollbacks and drains."""
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
-        return (*[self._deploy] * 6, self._take_back, self._availability, self._scale)
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        return (*[self._deploy] * 6, self._roll_back_stack, self._availability, self._scale)
 
     def _deploy(self, store: Store) -> Any:
-        self._names += 1
+        self._name_count += 1
         rng, name = self._rng, self._rng.choice(NAMES)
-        labels = {NAMESPACE: name, NUMBER: str(self._names)}
+        labels = {NAMESPACE: name, NUMBER: str(self._name_count)}
         parts = [part for part in PARTS if rng.chance(0.8)]
         key, network = f"{name}_key", f"{name}_default"
         first = rng.below(len(PARTS))
@@ -100,15 +100,16 @@ class StackWorkload(Workload):
             update=UpdateConfig(parallelism=self._rng.below(3), monitor=1.0),
         )
 
-    def _take_back(self, store: Store) -> Any:
-        """Roll a stack back to what it was before its last deployment."""
+    def _roll_back_stack(self, store: Store) -> Any:
+        """Roll a stack back to its state before its last deployment."""
         try:
             return rollback_request(store, self._rng.choice(NAMES))
         except FailedPrecondition:
             return None
 
     def wrong(self) -> list[Violation]:
-        """Return stacks whose services are of different deployments, on any manager."""
+        """Return a violation for each stack whose services are from different deployments, on any
+        manager."""
         torn = [
             Violation("whole-stacks", f"{stack.name} is of deployments {', '.join(numbers)}")
             for host in self._world.managers()

@@ -1,7 +1,7 @@
 """Updates that pause for approval, and jobs on a schedule, while clocks are set forward and back.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="timers"``), with the rules
-that only it tests. When the faults end, the simulated person resumes paused updates.
+that only it tests. When the faults end, the simulated user resumes paused updates.
 """
 
 from __future__ import annotations
@@ -29,7 +29,13 @@ from pyswarm.model import (
 from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE
 from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.node import Published
-from pyswarm.sim.workloads.services import REPLICAS_MAX, SERVICES_MAX, Workload, changed, forced
+from pyswarm.sim.workloads.services import (
+    REPLICAS_MAX,
+    SERVICES_MAX,
+    Workload,
+    forced_update,
+    service_update,
+)
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
@@ -41,7 +47,7 @@ class TimersWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._wrong: list[Violation] = []
+        self._violations: list[Violation] = []
         self._seen = 0
         self._runs = ScheduledRuns()
         world.observers.append(self._observe)
@@ -53,14 +59,14 @@ class TimersWorkload(Workload):
         if commit.version <= self._seen:
             return
         self._seen = commit.version
-        self._wrong += self._runs.count(commit)
+        self._violations += self._runs.count(commit)
         if store.version == commit.version:  # otherwise the host has caught up with several at once
-            self._wrong += check_approvals(store, commit)
-            self._wrong += check_overlaps(store, commit)
+            self._violations += check_approvals(store, commit)
+            self._violations += check_overlaps(store, commit)
 
     def wrong(self) -> list[Violation]:
-        """Return also what the rules of this workload found."""
-        return super().wrong() + self._wrong
+        """Also return the violations of this workload's rules."""
+        return super().wrong() + self._violations
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Resume paused updates, too."""
@@ -69,9 +75,9 @@ class TimersWorkload(Workload):
             for service in store.services()
             if service.update_status is not None and service.update_status.state.is_paused
         ]
-        return self._ask_all(host, bodies) or super().mend(host, store)
+        return self._send_repairs(host, bodies) or super().mend(host, store)
 
-    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             *(self._create, self._create, self._scale, self._update, self._update),
             *(self._resume, self._resume, self._roll_back, self._remove, self._availability),
@@ -88,7 +94,7 @@ class TimersWorkload(Workload):
         """Create a job that is due every minute, and runs for a part of it or longer."""
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._names += 1
+        self._name_count += 1
         rng = self._rng
         command = ("sleep", rng.choice(("1", "20", "70")))
         labels = {SCHEDULE: "* * * * *", OVERLAP: rng.choice(("skip", "skip", "replace", "allow"))}
@@ -98,20 +104,20 @@ class TimersWorkload(Workload):
         )
         at_once = 2 if labels[OVERLAP] == "allow" else 1 + rng.below(2)
         mode = ReplicatedJob(at_once, 2) if rng.chance(0.8) else GlobalJob()
-        return CreateService(ServiceSpec(f"job-{self._names}", task, mode, labels))
+        return CreateService(ServiceSpec(f"job-{self._name_count}", task, mode, labels))
 
     def _scale_by_rule(self, store: Store) -> Any:
         """Scale a service as a program does, whatever state its update is in."""
         service = self._service(store)
         if service is None or not isinstance(service.spec.mode, Replicated):
             return None
-        body = changed(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
+        body = service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
         return attrs.evolve(body, reason="the load changed")
 
     def _force(self, store: Store) -> Any:
         """Run a job now, or replace a service's tasks."""
         service = self._service(store)
-        return None if service is None else forced(service)
+        return None if service is None else forced_update(service)
 
     def _set_clock(self, store: Store) -> Any:
         """Set a node's wall clock forward or back."""
@@ -122,7 +128,7 @@ class TimersWorkload(Workload):
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._names += 1
+        self._name_count += 1
         rng = self._rng
         task = TaskSpec(
             container=ContainerSpec(image="simulated", command=("run", "1")),
@@ -130,7 +136,7 @@ class TimersWorkload(Workload):
         )
         return CreateService(
             ServiceSpec(
-                name=f"service-{self._names}",
+                name=f"service-{self._name_count}",
                 task=task,
                 mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
                 labels={PAUSE_AFTER: str(1 + rng.below(3))},
@@ -146,4 +152,4 @@ class TimersWorkload(Workload):
         if self._rng.chance(0.8):
             return UpdateService(service.id, service.version, resume=True)
         labels = {k: v for k, v in service.spec.labels.items() if k != PAUSE_AFTER}
-        return changed(service, labels=labels)
+        return service_update(service, labels=labels)
