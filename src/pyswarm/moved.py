@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from types import CodeType
 
 MODULES = {
+    "agent.vocabulary": "agent.events",
     "api": "docker.api",
     "api.asks": "docker.api.operations",
     "api.client.looks": "docker.api.client.read_set",
@@ -59,6 +60,7 @@ MODULES = {
     "model.fastcopy": "model.codegen",
     "model.twins": "model.codegen",
     "network.networks": "network.topology",
+    "network.plane": "network.forwarding",
     "network.proxyprotocol": "network.proxy_protocol",
     "network.reach": "network.reachability",
     "node.certified": "node.certificate_policy",
@@ -97,6 +99,7 @@ MODULES = {
     "runtime.containers.output": "docker.client.output",
     "runtime.containers.ssh": "docker.client.ssh",
     "runtime.containers.taskfiles": "executors.container.task_files",
+    "runtime.custom_parts": "runtime.bootstrap",
     "runtime.daemon": "daemon",
     "runtime.daemon.life": "daemon.node_runner",
     "runtime.daemon.memory": "daemon.saved_addresses",
@@ -234,6 +237,7 @@ MODULES = {
     "sim.renewals": "sim.workloads.certificates",
     "sim.workload": "sim.workloads.services",
     "sim.workloads.lives": "sim.workloads.lifecycle",
+    "store.taskform": "store.task_codec",
     "testing.raft_checkers": "testing.raft.checkers",
     "testing.raft_cluster": "testing.raft.cluster",
     "testing.raft_copies": "testing.raft.copies",

@@ -14,7 +14,7 @@ import pytest
 from formation_simulation import FormationSimulation
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan
-from pyswarm.sim.shrinking import Shrinking
+from pyswarm.sim.shrinking import Shrinker
 from pyswarm.testing.raft.sim import run_seed
 
 Patch = pytest.MonkeyPatch
@@ -81,11 +81,11 @@ def violation(bug: Bug, seed: int) -> str:
     return ""
 
 
-def small(bug: Bug, seed: int) -> Shrinking:
+def small(bug: Bug, seed: int) -> Shrinker:
     """The history of ``seed`` with the bug, made small."""
     with pytest.MonkeyPatch.context() as patch:
         bug.plant(patch)
-        shrinking = Shrinking(Plan(seconds=SECONDS, workload=bug.histories), seed)
+        shrinking = Shrinker(Plan(seconds=SECONDS, workload=bug.histories), seed)
         shrinking.run()
     return shrinking
 

@@ -12,7 +12,7 @@ from pyswarm.agent import Operation
 from pyswarm.sim import Faults, Simulation, simulation
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.executor import SimulatedExecutor
-from pyswarm.sim.shrinking import Shrinking
+from pyswarm.sim.shrinking import Shrinker
 from pyswarm.sim.world import SimulatedHost, World
 
 pytestmark = pytest.mark.long
@@ -31,7 +31,7 @@ def test_failing_history_is_shrunk() -> None:
     """And its plan repeats it: to lose an address, two requests are enough."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)
-        shrinking = Shrinking(Plan(managers=2, workers=0, seconds=8.0), 4)
+        shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0), 4)
         small = shrinking.run()
         history = small.play(4)
     assert invariants(history.violations) == {"leases"}

@@ -14,21 +14,7 @@ from pyswarm.agent.context import (
     swarm_environment as swarm_environment,
     task_context as task_context,
 )
-from pyswarm.agent.executor import (
-    Executor as Executor,
-    Exited as Exited,
-    LogLine as LogLine,
-    Started as Started,
-    TaskContext as TaskContext,
-    TaskFailed as TaskFailed,
-    TaskFile as TaskFile,
-    TaskGone as TaskGone,
-    TaskRejected as TaskRejected,
-    TemporaryFailure as TemporaryFailure,
-    Usage as Usage,
-)
-from pyswarm.agent.health import Health as Health, HealthState as HealthState, Prober as Prober
-from pyswarm.agent.vocabulary import (
+from pyswarm.agent.events import (
     AgentInput as AgentInput,
     AgentStopped as AgentStopped,
     DescriptionChanged as DescriptionChanged,
@@ -52,3 +38,17 @@ from pyswarm.agent.vocabulary import (
     ToManager as ToManager,
     TrafficChanged as TrafficChanged,
 )
+from pyswarm.agent.executor import (
+    Executor as Executor,
+    Exited as Exited,
+    LogLine as LogLine,
+    Started as Started,
+    TaskContext as TaskContext,
+    TaskFailed as TaskFailed,
+    TaskFile as TaskFile,
+    TaskGone as TaskGone,
+    TaskRejected as TaskRejected,
+    TemporaryFailure as TemporaryFailure,
+    Usage as Usage,
+)
+from pyswarm.agent.health import Health as Health, HealthState as HealthState, Prober as Prober

@@ -12,9 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from pyswarm.agent.reporter import Reporter
-from pyswarm.agent.session import Session
-from pyswarm.agent.vocabulary import (
+from pyswarm.agent.events import (
     AgentInput,
     AgentStopped,
     DescriptionChanged,
@@ -32,6 +30,8 @@ from pyswarm.agent.vocabulary import (
     ToManager,
     TrafficChanged,
 )
+from pyswarm.agent.reporter import Reporter
+from pyswarm.agent.session import Session
 from pyswarm.agent.worker import Worker
 from pyswarm.env import Rng
 from pyswarm.machine import Effect

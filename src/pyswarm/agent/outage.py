@@ -10,7 +10,7 @@ reason of the last failure then still counts.
 
 from __future__ import annotations
 
-from pyswarm.agent.vocabulary import SessionMissing
+from pyswarm.agent.events import SessionMissing
 from pyswarm.backoff import backoff
 
 WARN_AFTER_SECONDS = 30.0  # longer than an election, and than the restart of a manager

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.agent.events import Operation
 from pyswarm.agent.executor import Exited, Started
-from pyswarm.agent.vocabulary import Operation
 from pyswarm.errors import SwarmError
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.objects import UNHEALTHY, TaskStatus

@@ -20,9 +20,9 @@ from __future__ import annotations
 
 from enum import Enum
 
+from pyswarm.agent.events import ManagersKnown, SessionFound, SessionLost, ToManager
 from pyswarm.agent.outage import LOST, Outage
 from pyswarm.agent.remotes import BAD, GOOD, Remotes
-from pyswarm.agent.vocabulary import ManagersKnown, SessionFound, SessionLost, ToManager
 from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.machine import Effect

@@ -18,6 +18,7 @@ from typing import Protocol
 
 import attrs
 
+from pyswarm.agent.events import FileSource, Operation, OperationDone, Perform, SavedTask, SaveTask
 from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.progress import (
@@ -34,14 +35,6 @@ from pyswarm.agent.progress import (
     next_step,
     with_progress,
     with_temporary_error,
-)
-from pyswarm.agent.vocabulary import (
-    FileSource,
-    Operation,
-    OperationDone,
-    Perform,
-    SavedTask,
-    SaveTask,
 )
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect

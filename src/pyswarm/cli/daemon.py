@@ -25,7 +25,7 @@ from pyswarm.ioutil.paths import absolute_socket_path, checked_path
 from pyswarm.ioutil.tls_server import TlsFiles
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
-from pyswarm.runtime.custom_parts import with_checked_plugins
+from pyswarm.runtime.bootstrap import with_checked_plugins
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")

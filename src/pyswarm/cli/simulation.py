@@ -189,9 +189,9 @@ def replay_command(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
 
 def print_shrunk(plan: Plan, seed: int, files: tuple[str, ...]) -> None:
     """Print the smallest history found with the same violation."""
-    from pyswarm.sim.shrinking import Shrinking
+    from pyswarm.sim.shrinking import Shrinker
 
-    shrinking = Shrinking(plan, seed)
+    shrinking = Shrinker(plan, seed)
     small = shrinking.run()
     click.echo(f"after {shrinking.tries} histories: {shrinking.history.violations[0]}")
     click.echo(f"  replay: {replay_command(small, seed, files)} --trace")

@@ -63,17 +63,17 @@ from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.strings import trimmed
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.raft import RaftConfig
-from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, described
+from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, describe_node
 from pyswarm.runtime.location import CertificateExpired, check_addresses
 from pyswarm.runtime.network import Network
-from pyswarm.runtime.recovery import Resuming
+from pyswarm.runtime.recovery import RestartOptions
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaveError
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
-from pyswarm.storage.directory import hold, release
+from pyswarm.storage.directory import lock_file, unlock_file
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 
@@ -184,7 +184,7 @@ class Host:
         if (member := self.node()) is not None:
             return member.node.machine.agent.description
         if self._description is None:
-            self._description = described(
+            self._description = describe_node(
                 self._settings(SavedAddresses()), self._ensure_idle_executor()
             )
         return self._description
@@ -274,7 +274,7 @@ class Host:
             if self._state is not HostState.LOCKED:
                 self.member()
                 raise NotLocked
-            how = Resuming(UnlockKey.parse(key))
+            how = RestartOptions(UnlockKey.parse(key))
             settings = self._settings(self._addresses)
             try:
                 await self._start_node(settings, sdk.reopen(settings, how), self._addresses)
@@ -322,7 +322,9 @@ class Host:
                 self._set_state(HostState.LOCKED, SwarmLocked())
                 return
             settings = self._settings(self._addresses)
-            await self._start_node(settings, sdk.reopen(settings, Resuming()), self._addresses)
+            await self._start_node(
+                settings, sdk.reopen(settings, RestartOptions()), self._addresses
+            )
         except NoNodeHere:
             self._set_state(HostState.INACTIVE)
         except DirectoryInUse:
@@ -383,12 +385,12 @@ class Host:
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
             await runner.end()
-            how = Resuming(member.directory.unlock_key, force_new_cluster=True)
+            how = RestartOptions(member.directory.unlock_key, force_new_cluster=True)
             try:
                 member = await self._start_node(settings, sdk.reopen(settings, how), found)
             except SwarmError:
                 again = self._settings(before)
-                as_before = Resuming(how.unlock_key)
+                as_before = RestartOptions(how.unlock_key)
                 await self._start_node(again, sdk.reopen(again, as_before), before)
                 raise
         await sdk.until_ready(member)
@@ -549,7 +551,7 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
     state_dir = config.state_dir
     with disk_errors(f"the state directory {state_dir}"):
         make_directory(state_dir)
-        lock = hold(state_dir / LOCK)
+        lock = lock_file(state_dir / LOCK)
     try:
         with plain_errors():
             async with trio.open_nursery() as nursery:
@@ -561,7 +563,7 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
                     nursery.cancel_scope.cancel()
                     await host.close_idle()
     finally:
-        release(lock)
+        unlock_file(lock)
 
 
 async def _apply_settings(member: sdk.Member, request: InitSwarm) -> None:

@@ -35,7 +35,7 @@ from pyswarm.ioutil.private_paths import private
 from pyswarm.runtime.bootstrap import PreparedNode
 from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.sdk.backends.remote import RemoteBackend
-from pyswarm.storage.directory import hold, release
+from pyswarm.storage.directory import lock_file, unlock_file
 from pyswarm.storage.errors import DirectoryInUse, disk_errors
 from pyswarm.storage.files import SystemFiles
 
@@ -119,7 +119,7 @@ class SharedNode:
         with ExitStack() as stack:
             try:
                 with disk_errors(f"the state directory {self.directory}"):
-                    stack.callback(release, hold(self.directory / meeting.LOCK))
+                    stack.callback(unlock_file, lock_file(self.directory / meeting.LOCK))
             except DirectoryInUse:
                 return None
             stack.enter_context(private(self.directory / meeting.LOCK))

@@ -28,8 +28,8 @@ PORT_BYTES = 24
 DRIVEN_BYTES = 128 * 1024  # a driver's payload is not known yet, and has at most 500 KiB
 
 _Item = tuple[Any, str, Any]
-"""The value that has the item (assignments, traffic, or a network's update), its field, the
-item."""
+"""One item of a message, as (owner, field name, item). The owner is the assignments, the traffic,
+or a network's update."""
 
 _FIELDS: dict[type, tuple[str, ...]] = {
     Assignments: ("dependencies", "tasks"),

@@ -22,8 +22,8 @@ AUTH_KEYS = ("username", "password", "identitytoken", "registrytoken", "serverad
 
 
 def auth_header(credentials: object) -> str:
-    """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string must be
-    such a value already. Raises ``InvalidArgument``, which does not show the argument."""
+    """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string must already
+    be such a value. Raises ``InvalidArgument``, which does not show the argument."""
     if isinstance(credentials, str) and _is_header(credentials):
         return credentials
     if not isinstance(credentials, Mapping) or not all(

@@ -29,8 +29,8 @@ def ended_by_itself(task: Task) -> bool:
 
 
 def exited_early(task: Task) -> bool:
-    """Return whether a task that should keep running exited with 0 soon after its start, as a
-    program does that puts itself in the background or has nothing to do."""
+    """Return whether a task that should keep running exited with 0 soon after its start, like a
+    program that daemonizes itself or has nothing to do."""
     if task.state is not TaskState.COMPLETE or task.job_iteration is not None:
         return False
     policy = task.spec.restart

@@ -302,7 +302,7 @@ def _generic(item: Any) -> tuple[GenericResource]:
         ) from None
 
 
-def _itself(item: Any) -> Any:
+def _identity(item: Any) -> Any:
     return item
 
 
@@ -337,8 +337,8 @@ class ListOption:
     what: str
     keyword: str
     parse: Callable[[Any], Iterable[Any]] = _text
-    key: Callable[[Any], Any] = _itself
-    removed: Callable[[Any], Any] = _itself
+    key: Callable[[Any], Any] = _identity
+    removed: Callable[[Any], Any] = _identity
     field: str = ""
     is_value: bool = True
     is_mapping: bool = False
@@ -404,7 +404,7 @@ def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
 
 
 def apply_forms(
-    spec: ServiceSpec, forms: Mapping[str, Any], *, network_id: Callable[[str], str] = _itself
+    spec: ServiceSpec, forms: Mapping[str, Any], *, network_id: Callable[[str], str] = _identity
 ) -> ServiceSpec:
     """Return ``spec`` with entries removed and added.
 
@@ -423,10 +423,10 @@ def apply_forms(
         added = [entry for item in items for entry in form.entries(item)]
         if name == "network":
             # A network that is not attached keeps the caller's name for it, for the error.
-            attached = {form.key(one) for one in _present(spec, form)}
+            attached = {form.key(one) for one in _current_entries(spec, form)}
             removed = [network_id(x) if network_id(x) in attached else x for x in removed]
             added = [attrs.evolve(one, target=network_id(one.target)) for one in added]
-        spec = _changed(spec, form, removed, added)
+        spec = _apply_option(spec, form, removed, added)
     return spec
 
 
@@ -449,10 +449,10 @@ def _items(content: Any) -> list[Any]:
     return list(content)
 
 
-def _changed(
+def _apply_option(
     spec: ServiceSpec, form: ListOption, removed: list[Any], added: list[Any]
 ) -> ServiceSpec:
-    present = _present(spec, form)
+    present = _current_entries(spec, form)
     _check(spec, form, present, removed, added)
     removal_key = dict.fromkeys(removed)
     kept = [item for item in present if form.key(item) not in removal_key]
@@ -476,18 +476,20 @@ def _check(
     keys = dict.fromkeys(form.key(item) for item in present)
     for key in removed:
         if key not in keys:
-            raise NotFound(f"service {spec.name} has no {form.what} {_shown(key)}")
+            raise NotFound(f"service {spec.name} has no {form.what} {_format_key(key)}")
         if removed.count(key) > 1:
-            raise InvalidArgument(f"{form.what} {_shown(key)} is removed twice")
+            raise InvalidArgument(f"{form.what} {_format_key(key)} is removed twice")
     removal_key = dict.fromkeys(removed)
     seen: list[Any] = []
     for item in added:
         key = form.key(item)
         if item in seen or (form.replaces and key in map(form.key, seen)):
-            raise InvalidArgument(f"{form.what} {_shown(key)} is added twice")
-        if key in removal_key and (form.is_value or item in present or _same(item, key, present)):
+            raise InvalidArgument(f"{form.what} {_format_key(key)} is added twice")
+        if key in removal_key and (
+            form.is_value or item in present or _is_same_reference(item, key, present)
+        ):
             raise InvalidArgument(
-                f"{form.what} {_shown(key)} is both removed and added",
+                f"{form.what} {_format_key(key)} is both removed and added",
                 hint="to change it, only add it; to rotate a secret, add one with a different name",
             )
         seen.append(item)
@@ -497,26 +499,26 @@ def _check(
                 raise InvalidArgument(f"service is already attached to network {item.target}")
 
 
-def _same(item: Any, key: Any, present: list[Any]) -> bool:
+def _is_same_reference(item: Any, key: Any, present: list[Any]) -> bool:
     """Return whether a reference by name equals an existing one, which has an id too."""
-    return isinstance(item, (SecretReference, ConfigReference)) and _plain(item, key) in [
-        _plain(one, key) for one in present
-    ]
+    return isinstance(item, (SecretReference, ConfigReference)) and _normalized_reference(
+        item, key
+    ) in [_normalized_reference(one, key) for one in present]
 
 
-def _plain(ref: Any, name: str) -> Any:
+def _normalized_reference(ref: Any, name: str) -> Any:
     """Return a reference without its id, and with its default target filled in."""
     return attrs.evolve(renamed(ref, "", named(ref).name), target=ref.target or name)
 
 
-def _present(spec: ServiceSpec, form: ListOption) -> list[Any]:
+def _current_entries(spec: ServiceSpec, form: ListOption) -> list[Any]:
     if "container" in form.path and spec.task.container is None:
         raise InvalidArgument(f"service {spec.name} has no containers to change")
     content = value_at(spec, form.path) or {}
     return list(content.items() if form.is_mapping else content)
 
 
-def _shown(key: Any) -> str:
+def _format_key(key: Any) -> str:
     if isinstance(key, Preference):
         return f"spread={key.spread}"
     if isinstance(key, tuple):

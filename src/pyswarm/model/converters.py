@@ -33,7 +33,14 @@ from zoneinfo import ZoneInfo
 import attrs
 
 from pyswarm.model.labels import FrozenDict
-from pyswarm.model.round_trip import ConversionError, at, at_root, check_same, is_model, is_record
+from pyswarm.model.round_trip import (
+    ConversionError,
+    call_at_root,
+    call_at_step,
+    check_same,
+    is_model,
+    is_record,
+)
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
 from pyswarm.model.type_tags import Tagged, split_tags, untag
 
@@ -51,14 +58,14 @@ def to_data(
     """Return the tagged data of a value. Raises ``ConversionError`` unless :func:`from_data` would
     return the same value. Values whose class is ``exempt`` may come back as plain data."""
     converter = _converter(hint, format)
-    data = at_root(converter.write, value)
-    at_root(check_same, value, at_root(converter.read, data), exempt)
+    data = call_at_root(converter.write, value)
+    call_at_root(check_same, value, call_at_root(converter.read, data), exempt)
     return data
 
 
 def from_data(data: object, hint: Any, format: Format) -> Any:
     """Return the value that tagged or plain data stands for. Raises ``ConversionError``."""
-    return at_root(_converter(hint, format).read, data)
+    return call_at_root(_converter(hint, format).read, data)
 
 
 class _Converter(Protocol):
@@ -300,7 +307,7 @@ class _Collection:
 
     def write(self, value: Any) -> Any:
         _expect(value, _COLLECTIONS, self._cls.__name__)
-        data = [at(f"[{i}]", one.write, item) for i, (one, item) in self._paired(value)]
+        data = [call_at_step(f"[{i}]", one.write, item) for i, (one, item) in self._paired(value)]
         if isinstance(value, set | frozenset) and self._format == "json":
             data.sort(key=lambda item: dumps(_plain(item)))  # equal sets must have equal JSON
         return _tagged_unless(self._cls, value, data)
@@ -308,7 +315,7 @@ class _Collection:
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
         _expect(data, list, self._cls.__name__)
-        items = [at(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
+        items = [call_at_step(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
         return _class_named(tag, _COLLECTIONS, self._cls)(items)
 
 
@@ -325,7 +332,9 @@ class _NamedTuple(_Collection):
     def read(self, data: Any) -> Any:
         data = untag(data)[1]
         _expect(data, list, self._cls.__name__)
-        return self._cls(*[at(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)])
+        return self._cls(
+            *[call_at_step(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
+        )
 
 
 _ORDER_TAG = "OrderedDict "
@@ -371,7 +380,9 @@ class _Mapping:
     def write(self, value: Any) -> Any:
         _expect(value, Mapping, self._cls.__name__)
         data = {
-            at(f"[{key!r}]", self._write_key, key): at(f"[{key!r}]", self._values.write, item)
+            call_at_step(f"[{key!r}]", self._write_key, key): call_at_step(
+                f"[{key!r}]", self._values.write, item
+            )
             for key, item in value.items()
         }
         if len({untag(key)[1] for key in data}) < len(value):
@@ -385,7 +396,7 @@ class _Mapping:
         if type(data) in (list, dict) or (self._format == "json" and type(data) is not str):
             data = dumps(_plain(data))
             with suppress(ConversionError):
-                check_same(key, at("", self._read_key, data))
+                check_same(key, call_at_step("", self._read_key, data))
                 return data
             tag = type(key).__name__
         return Tagged(tag, data) if tag else data
@@ -398,7 +409,9 @@ class _Mapping:
         items = {}
         for key, item in data.items():
             step = f"[{untag(key)[1]!r}]"
-            items[at(step, self._read_key, key)] = at(step, self._values.read, item)
+            items[call_at_step(step, self._read_key, key)] = call_at_step(
+                step, self._values.read, item
+            )
         cls = _class_named(_class_name(tag), _MAPPINGS, self._cls)
         if cls is defaultdict:
             factory = get_origin(self._hints[1]) or self._hints[1]
@@ -408,7 +421,7 @@ class _Mapping:
 
     def _read_key(self, key: Any) -> Any:
         try:
-            return at("", self._keys.read, key)
+            return call_at_step("", self._keys.read, key)
         except ConversionError:
             tag, text = untag(key)
             with suppress(ValueError, TypeError):
@@ -460,7 +473,9 @@ class _Record:
     def write(self, value: Any) -> Any:
         _expect(value, self._cls, self._cls.__name__)
         return {
-            field.name: at(f".{field.name}", field.converter.write, getattr(value, field.name))
+            field.name: call_at_step(
+                f".{field.name}", field.converter.write, getattr(value, field.name)
+            )
             for field in self.fields
         }
 
@@ -471,7 +486,7 @@ class _Record:
         for field in self.fields:
             if field.name in data:
                 item = data[field.name]
-                keywords[field.keyword] = at(f".{field.name}", field.converter.read, item)
+                keywords[field.keyword] = call_at_step(f".{field.name}", field.converter.read, item)
             elif field.is_required:
                 raise ConversionError("a required field is missing", f".{field.name}")
         return self._cls(**keywords)
@@ -492,7 +507,9 @@ class _TypedDict(_Record):
         _expect(value, dict, self._cls.__name__)
         known = {field.name: field.converter for field in self.fields}
         untyped = _Untyped(self._format)
-        return {key: at(f".{key}", known.get(key, untyped).write, value[key]) for key in value}
+        return {
+            key: call_at_step(f".{key}", known.get(key, untyped).write, value[key]) for key in value
+        }
 
     def read(self, data: Any) -> Any:
         known = super().read(data)
@@ -517,7 +534,9 @@ class _Model:
             return _with_sorted_sets(value, value.model_dump(mode="json", **options))
         except ValueError:  # Pydantic does not say which field it could not convert
             for name in self._cls.model_fields:
-                at(f".{name}", lambda one: value.model_dump(mode="json", include={one}), name)
+                call_at_step(
+                    f".{name}", lambda one: value.model_dump(mode="json", include={one}), name
+                )
             raise
 
     def read(self, data: Any) -> Any:
@@ -629,23 +648,23 @@ class _Union:
         errors = []
         for cls, member in sorted(self._members, key=lambda one: one[0] is not type(value)):
             try:
-                data = at("", member.write, value)
-                if not self._returns(data, value):
+                data = call_at_step("", member.write, value)
+                if not self._round_trips(data, value):
                     data = Tagged(type(value).__name__, untag(data)[1])
-                    at("", check_same, value, at("", self.read, data))
+                    call_at_step("", check_same, value, call_at_step("", self.read, data))
                 return data
             except ConversionError as error:
                 errors.append((cls, error))
         for name, member in self._generic_members.items():
             with suppress(ConversionError):
-                data = Tagged(name, untag(at("", member.write, value))[1])
-                if self._returns(data, value):
+                data = Tagged(name, untag(call_at_step("", member.write, value))[1])
+                if self._round_trips(data, value):
                     return data
         raise self._error(errors, value)
 
-    def _returns(self, data: Any, value: Any) -> bool:
+    def _round_trips(self, data: Any, value: Any) -> bool:
         with suppress(ConversionError):
-            at("", check_same, value, self.read(data))
+            call_at_step("", check_same, value, self.read(data))
             return True
         return False
 
@@ -654,13 +673,13 @@ class _Union:
         if not tag and type(plain) is int and self._keeps_integers:
             return plain
         if tag in self._generic_members:
-            return at("", self._generic_members[tag].read, plain)
+            return call_at_step("", self._generic_members[tag].read, plain)
         errors = []
         for cls, member in sorted(
-            self._members, key=lambda one: _misfit(one[0], one[1], tag, plain)
+            self._members, key=lambda one: _union_rank(one[0], one[1], tag, plain)
         ):
             try:
-                return at("", member.read, data)
+                return call_at_step("", member.read, data)
             except ConversionError as error:
                 errors.append((cls, error))
         raise self._error(errors, plain)
@@ -679,7 +698,7 @@ def _name_of(hint: Any) -> str:
     return f"{name}[{', '.join(map(_name_of, get_args(hint)))}]" if get_args(hint) else name
 
 
-def _misfit(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int, int]:
+def _union_rank(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int, int]:
     """Rank a member of a union for some data. The lowest is tried first."""
     if tag and _name_of(cls) == _class_name(tag):
         return 0, 0

@@ -6,7 +6,7 @@ from pyswarm.model.specs import RestartPolicy, UpdateConfig
 
 RESTART_DELAY = 5.0
 RESTART_DELAYS = (5, 7, 10, 14, 20, 28, 40, 57, 80, 113, 160, 226, 300)
-"""The delays after the first failure of a task, the second …: they double with every second
+"""The restart delays after a task's first, second and later failures. They double with every second
 failure. Swarm always waits 5 s."""
 STOP_GRACE_PERIOD = 10.0
 UPDATE_MONITOR = 30.0  # SwarmKit's updater uses this, although `docker inspect` shows 5 s

@@ -59,14 +59,14 @@ def from_dict(cls: type[T], data: Mapping[str, object]) -> T:
     try:
         return _converter().structure(fields, cls)
     except Exception as error:
-        raise _refusal(cls, error) from error
+        raise _conversion_error(cls, error) from error
 
 
 def _own_format(cls: type) -> str:
     return f"{cls.__name__.lower()}_format"
 
 
-def _refusal(cls: type, error: Exception) -> InvalidArgument:
+def _conversion_error(cls: type, error: Exception) -> InvalidArgument:
     path, cause = "$", error
     while isinstance(cause, ExceptionGroup):
         inner = cause.exceptions[0]

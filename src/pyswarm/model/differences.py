@@ -1,4 +1,4 @@
-"""The differences between two specs, as text: ``image nginx:1.24 → nginx:1.25``.
+"""Describes the differences between two specs as text, such as ``image nginx:1.24 → nginx:1.25``.
 
 A field is named by its path in the spec, without the parts that add nothing (``task``,
 ``container``). Lists and mappings are compared entry by entry. For fields that are hidden in
@@ -27,7 +27,7 @@ from pyswarm.model.specs import (
 OMITTED = ("task", "container", "mode", "endpoint", "resources")
 """Parts of a path that are left out, because the field's name says enough."""
 
-IN_ORDER = ("command", "args", "test")  # lists whose order matters; they are shown whole
+ORDERED_FIELDS = ("command", "args", "test")  # lists whose order matters; they are shown whole
 
 
 @exported_by("pyswarm")
@@ -48,14 +48,14 @@ class Difference:
         return f"{self.field} +{self.new}" if self.new else f"{self.field} -{self.old}"
 
 
-def differences(old: Any, new: Any, way: str = "") -> Iterator[Difference]:
+def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
     """Yield the differences between two values. A part that one of them lacks is compared with that
     part's defaults."""
     if old == new:
         return
     old, new = _or_defaults(old, type(new)), _or_defaults(new, type(old))
     if type(old) is not type(new) or not attrs.has(type(new)):
-        yield from _content(way, old, new)
+        yield from _content(path, old, new)
         return
     for field in attrs.fields(type(new)):
         before, after = getattr(old, field.name), getattr(new, field.name)
@@ -63,7 +63,7 @@ def differences(old: Any, new: Any, way: str = "") -> Iterator[Difference]:
         if key(before) == key(after) or field.name == "given":
             continue
         is_omitted = field.name in OMITTED and attrs.has(type(after))
-        name = way if is_omitted else f"{way}.{field.name}".lstrip(".")
+        name = path if is_omitted else f"{path}.{field.name}".lstrip(".")
         if not field.repr:
             yield Difference(name, "(hidden)", "(changed)")
         elif is_omitted and type(before) is not type(after) and before and after:
@@ -84,35 +84,37 @@ def _kind(value: Any) -> str:
     return type(value).__name__
 
 
-def _content(way: str, old: Any, new: Any) -> Iterator[Difference]:
+def _content(path: str, old: Any, new: Any) -> Iterator[Difference]:
     if isinstance(old, Mapping) and isinstance(new, Mapping):
-        yield from _entries(way, dict(old), dict(new))
+        yield from _entries(path, dict(old), dict(new))
     elif isinstance(old, tuple) and isinstance(new, tuple):
-        if way.rpartition(".")[2] in IN_ORDER:
-            yield Difference(way, " ".join(map(shown, old)), " ".join(map(shown, new)))
-        elif way == "env":
-            yield from _entries(way, _variables(old), _variables(new))
+        if path.rpartition(".")[2] in ORDERED_FIELDS:
+            yield Difference(
+                path, " ".join(map(format_value, old)), " ".join(map(format_value, new))
+            )
+        elif path == "env":
+            yield from _entries(path, _variables(old), _variables(new))
         elif any(type(one) in KEYS for one in (*old, *new)):
-            yield from _keyed(way, old, new)
+            yield from _keyed(path, old, new)
         else:
-            yield from _items(way, [*map(shown, old)], [*map(shown, new)])
+            yield from _items(path, [*map(format_value, old)], [*map(format_value, new)])
     else:
-        yield Difference(way, shown(old), shown(new))
+        yield Difference(path, format_value(old), format_value(new))
 
 
 def _variables(env: tuple[str, ...]) -> dict[str, str]:
     return {name: value for name, _, value in (one.partition("=") for one in env)}
 
 
-def _entries(way: str, old: dict[str, str], new: dict[str, str]) -> Iterator[Difference]:
+def _entries(path: str, old: dict[str, str], new: dict[str, str]) -> Iterator[Difference]:
     """Compare entries by key: ``env DEBUG 0 → 1``, ``env +DEBUG=1``."""
     for key in dict.fromkeys([*old, *new]):
         if key not in new:
-            yield Difference(way, old=f"{key}={old[key]}")
+            yield Difference(path, old=f"{key}={old[key]}")
         elif key not in old:
-            yield Difference(way, new=f"{key}={new[key]}")
+            yield Difference(path, new=f"{key}={new[key]}")
         elif old[key] != new[key]:
-            yield Difference(f"{way} {key}", old[key] or '""', new[key] or '""')
+            yield Difference(f"{path} {key}", old[key] or '""', new[key] or '""')
 
 
 KEYS: dict[type, Callable[[Any], Any]] = {
@@ -125,31 +127,33 @@ KEYS: dict[type, Callable[[Any], Any]] = {
 """The key by which entries of two lists are matched."""
 
 
-def _keyed(way: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
+def _keyed(path: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
     before = {KEYS[type(one)](one): one for one in old}
     after = {KEYS[type(one)](one): one for one in new}
     for key in dict.fromkeys([*before, *after]):
         was, now = before.get(key), after.get(key)
-        if was is None or now is None or shown(was) != shown(now):
+        if was is None or now is None or format_value(was) != format_value(now):
             yield Difference(
-                way, "" if was is None else shown(was), "" if now is None else shown(now)
+                path,
+                "" if was is None else format_value(was),
+                "" if now is None else format_value(now),
             )
         else:
-            yield from differences(was, now, f"{way} {shown(now)}")
+            yield from differences(was, now, f"{path} {format_value(now)}")
 
 
-def _items(way: str, old: list[str], new: list[str]) -> Iterator[Difference]:
+def _items(path: str, old: list[str], new: list[str]) -> Iterator[Difference]:
     """Compare entries without keys. If only their order changed, both lists are shown whole."""
     gone, added = Counter(old) - Counter(new), Counter(new) - Counter(old)
     if not gone and not added:
-        yield Difference(way, ", ".join(old), ", ".join(new))
+        yield Difference(path, ", ".join(old), ", ".join(new))
     for one in gone.elements():
-        yield Difference(way, old=one)
+        yield Difference(path, old=one)
     for one in added.elements():
-        yield Difference(way, new=one)
+        yield Difference(path, new=one)
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a value as users write it."""
     if value is None:
         return "none"

@@ -1,4 +1,4 @@
-"""The order in which a drained node loses its tasks: at once, or after their successors run.
+"""Decides whether a drained node's tasks stop at once, or only after their successors run.
 
 Swarm stops them at once. Here the update order of their service decides, unless the node has the
 label :data:`DRAIN_ORDER`, which applies to all services. Docker's clients can set the label::

@@ -31,10 +31,10 @@ from pyswarm.version import __version__
 
 T = TypeVar("T")
 
-FORMAT = 4  # the format of this version. Format 1 is that of the versions that report none.
+FORMAT = 4  # this version's format; versions that report none have format 1
 FORMAT_LABEL = "pyswarm.format"
 VERSION_LABEL = "pyswarm.version"
-UNNUMBERED = "0.1.0.dev0"  # what all releases before format 4 report as their version
+UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as their version
 CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
@@ -51,7 +51,7 @@ def introduced(description: NodeDescription) -> NodeDescription:
 def version_of(description: NodeDescription | None) -> str:
     """Return the version of pyswarm that a node runs, or "" for a node that does not report it."""
     labels = description.engine_labels if description is not None else {}
-    return labels.get(VERSION_LABEL, UNNUMBERED if FORMAT_LABEL in labels else "")
+    return labels.get(VERSION_LABEL, UNNUMBERED_VERSION if FORMAT_LABEL in labels else "")
 
 
 def format_of(description: NodeDescription | None) -> int:
@@ -65,9 +65,11 @@ def within(value: T, format: int) -> T:
         return value
     cls: Any = value.__class__
     changes = {
-        name: default for name, default in _newer(cls, format) if getattr(value, name) != default
+        name: default
+        for name, default in _newer_fields(cls, format)
+        if getattr(value, name) != default
     }
-    for name in _deeper(cls, format):
+    for name in _nested_fields(cls, format):
         old = getattr(value, name)
         if (new := _within_content(old, format)) is not old:
             changes[name] = new
@@ -84,7 +86,7 @@ def _within_content(content: Any, format: int) -> Any:
 
 def check_within(value: Any, format: int) -> None:
     """Raise ``FailedPrecondition`` if ``value`` sets a field newer than ``format``."""
-    if format < FORMAT and (name := next(_unknown(value, format), None)) is not None:
+    if format < FORMAT and (name := next(_unknown_names(value, format), None)) is not None:
         raise FailedPrecondition(
             f"{name} is not known to all managers of this swarm yet",
             hint="upgrade the managers that run an older version of pyswarm, or demote them",
@@ -92,9 +94,9 @@ def check_within(value: Any, format: int) -> None:
         )
 
 
-def _unknown(value: Any, format: int) -> Iterator[str]:
+def _unknown_names(value: Any, format: int) -> Iterator[str]:
     """Yield the fields and settings of a request that are newer than ``format``."""
-    yield from _beyond(value, format)
+    yield from _newer_set_fields(value, format)
     if format < PROBES_FORMAT and has_probe(getattr(value, "spec", None)):
         yield "a TCP or HTTP probe"
     if format < SETTINGS_FORMAT:
@@ -103,39 +105,39 @@ def _unknown(value: Any, format: int) -> Iterator[str]:
         yield from policies_in(value)
 
 
-def _beyond(content: Any, format: int) -> Iterator[str]:
+def _newer_set_fields(content: Any, format: int) -> Iterator[str]:
     """Yield the names of the fields newer than ``format`` that are set."""
     if isinstance(content, tuple):
         for part in content:
-            yield from _beyond(part, format)
+            yield from _newer_set_fields(part, format)
     elif attrs.has(content.__class__):
-        for name, default in _newer(content.__class__, format):
+        for name, default in _newer_fields(content.__class__, format):
             if getattr(content, name) != default:
                 yield f"{content.__class__.__name__}.{name}"
-        for name in _deeper(content.__class__, format):
-            yield from _beyond(getattr(content, name), format)
+        for name in _nested_fields(content.__class__, format):
+            yield from _newer_set_fields(getattr(content, name), format)
 
 
 # -- for each class, cached
 
 
 @cache
-def _newer(cls: type, format: int) -> tuple[tuple[str, Any], ...]:
+def _newer_fields(cls: type, format: int) -> tuple[tuple[str, Any], ...]:
     """Return the fields newer than ``format``, with their defaults."""
     fields = attrs.fields(cast("Any", cls))
     return tuple([(one.name, one.default) for one in fields if _since(one) > format])
 
 
 @cache
-def _deeper(cls: type, format: int) -> tuple[str, ...]:
+def _nested_fields(cls: type, format: int) -> tuple[str, ...]:
     """Return the fields that may contain values with such fields."""
     hints = typing.get_type_hints(cls)
     names = [field.name for field in attrs.fields(cast("Any", cls))]
-    return tuple([name for name in names if _concerns(hints[name], format)])
+    return tuple([name for name in names if _has_newer_fields(hints[name], format)])
 
 
-def _concerns(hint: Any, format: int) -> bool:
-    return any(_newer(cls, format) or _deeper(cls, format) for cls in _classes(hint))
+def _has_newer_fields(hint: Any, format: int) -> bool:
+    return any(_newer_fields(cls, format) or _nested_fields(cls, format) for cls in _classes(hint))
 
 
 def _since(field: Any) -> int:

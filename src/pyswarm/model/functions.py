@@ -1,4 +1,4 @@
-"""How a spec names a Python function: as a command that starts :mod:`pyswarm.runner`.
+"""Encodes a Python function in a spec, as a command that starts :mod:`pyswarm.runner`.
 
 Stored specs contain this command, so it must keep its meaning in every later release.
 """

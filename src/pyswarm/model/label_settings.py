@@ -1,7 +1,7 @@
 """Settings of a service that Docker does not have. They are labels of the service.
 
-So the docker CLI, stack files and every other client can set and show them, and managers of an
-older version keep them. In Python each setting also has a keyword.
+As a result, the docker CLI, stack files and every other client can set and show them, and managers
+of an older version keep them. In Python each setting also has a keyword.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec
 PAUSE_AFTER = "pyswarm.update.pause-after"
 """The number of slots after which an update waits until somebody resumes it or rolls it back."""
 
-DIGITS_MAX = 9  # of a number of slots: no service has a billion
+DIGITS_MAX = 9  # the maximum digits in a number of slots; no service has a billion
 SCHEDULE = "pyswarm.schedule"  # when a job runs: a cron expression
 TIMEZONE = "pyswarm.schedule.timezone"
 OVERLAP = "pyswarm.schedule.overlap"
-"""The reaction if a run is due while the previous one has not ended."""
+"""What happens if a run is due while the previous one has not ended."""
 
 OVERLAPS = ("skip", "replace", "allow")
 

@@ -103,14 +103,14 @@ PLATFORMS = Limit("platforms", 1024)
 # Every task stores its own copy of these.
 ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
 OUTPUT_BYTES_MAX = 16 * MIB
-"""The result of a ``run`` or ``call`` has this much of the end of each stream."""
+"""The result of a ``run`` or ``call`` keeps at most this many bytes from the end of each stream."""
 
 KEEP_OUTPUT = "pyswarm.keep-output"  # the label that marks the service of such a job
 
 LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
 
 LOCKS = Limit("holders and waiters of locks", 100_000, "use fewer locks at the same time")
-"""Each of them writes to the log four times per ``ttl``."""
+"""Each holder or waiter writes to the log four times per ``ttl``."""
 LOCK_QUEUE = Limit("callers of one lock", 4096, "let the tasks of a process share one lease")
 """Each request about a lock reads its whole queue."""
 LOCK_NAME_CHARACTERS = Limit("characters in a lock's name", 255)

@@ -2,8 +2,8 @@
 
 Versions of an application share objects during a rolling upgrade. A field that the stored JSON
 lacks gets its default, and a field that the class lacks is ignored. To write such fields back, an
-update compares the stored JSON with what this class makes of it: whatever is missing there is
-unknown here.
+update compares the stored JSON with the result of decoding and encoding it again. Fields that are
+lost on the way are unknown to this class.
 
 Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
 an unknown field when they change the data, so the tags come with a checksum of the data that they
@@ -21,7 +21,13 @@ from typing import Any, Generic, TypeVar
 
 from pyswarm.errors import InvalidArgument, UndecodableObject
 from pyswarm.model.converters import dumps, from_data, to_data
-from pyswarm.model.round_trip import ConversionError, at, at_root, check_same, is_record
+from pyswarm.model.round_trip import (
+    ConversionError,
+    call_at_root,
+    call_at_step,
+    check_same,
+    is_record,
+)
 from pyswarm.model.type_tags import Tagged, join_tags, split_tags, untag
 
 T = TypeVar("T")
@@ -63,7 +69,7 @@ class ObjectCodec(Generic[T]):
     def decode(self, payload: bytes, name: str) -> T:
         """Return the spec of the object called ``name``. Raises ``UndecodableObject``."""
         try:
-            spec: T = from_data(at("", _parse, payload), self.cls, "json")
+            spec: T = from_data(call_at_step("", _parse, payload), self.cls, "json")
         except ConversionError as problem:
             raise UndecodableObject(
                 f"the object {name} is not a valid {self.cls.__name__}: {problem}",
@@ -80,12 +86,12 @@ class ObjectCodec(Generic[T]):
                 return data
             known = {key: stored[key] for key in data if key in stored}
         merged = _with_unknown(data, stored, known)
-        # What is stored comes first, so that writing 2.0 over 2 is no change.
+        # The stored value is tried first, so that writing 2.0 over 2 is not a change.
         for candidate in [stored, merged] if merged == stored else [merged]:
             if candidate is data:
                 break  # `to_data` has checked it
             with suppress(ConversionError):
-                at("", check_same, spec, from_data(candidate, self.cls, "json"))
+                call_at_step("", check_same, spec, from_data(candidate, self.cls, "json"))
                 return candidate
         return data
 
@@ -129,15 +135,15 @@ def plain_json(stored: bytes) -> Any:
 
 
 def _serialize(data: Any) -> bytes:
-    plain, tags = at_root(split_tags, data)
+    plain, tags = call_at_root(split_tags, data)
     if tags:  # `dumps` sorts the keys, so the positions of the tags must be counted in that order
-        plain, tags = at_root(split_tags, at_root(_sorted, data))
-    text: str = at_root(dumps, plain)
+        plain, tags = call_at_root(split_tags, call_at_root(_sorted, data))
+    text: str = call_at_root(dumps, plain)
     if type(plain) is dict and TYPES_KEY in plain and (tags or _is_tag_table(plain[TYPES_KEY])):
         raise ConversionError(f"the key {TYPES_KEY} is reserved")
     if tags:
         text = dumps(plain | {TYPES_KEY: {"crc32": zlib.crc32(text.encode()), "tags": tags}})
-    encoded: bytes = at("", text.encode)
+    encoded: bytes = call_at_step("", text.encode)
     return encoded
 
 

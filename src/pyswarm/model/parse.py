@@ -55,7 +55,7 @@ def parse_duration(text: str | float) -> float:
     sign, rest = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
     if rest == "0":
         return 0.0
-    nanoseconds = place = 0  # whole ones, as Go has them, so that the sum is exact
+    nanoseconds = place = 0  # whole nanoseconds, as in Go, so that the sum is exact
     while place < len(rest):
         part = _duration_part.match(rest, place)
         if part is None:

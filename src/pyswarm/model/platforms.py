@@ -45,7 +45,7 @@ def parse_architecture(name: str) -> tuple[str, Variant]:
     return ARCHITECTURES.get(architecture, architecture), numbers
 
 
-def runs(machine: Platform, wanted: Platform) -> bool:
+def can_run(machine: Platform, wanted: Platform) -> bool:
     """Return whether a machine can run images for ``wanted``; an empty part matches any."""
     if wanted.os and _system(wanted.os) != _system(machine.os):
         return False

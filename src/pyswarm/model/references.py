@@ -1,4 +1,4 @@
-"""References of a service's spec to networks, secrets and configs, and changes of such specs.
+"""Reads and rewrites the references of a service's spec to networks, secrets and configs.
 
 Secrets and configs are identified by their ids. Their names may change, as a version of a stack's
 secret can take the name of the previous one. Specs that were written earlier still have the old
@@ -50,7 +50,7 @@ def named(reference: Reference) -> ReferenceParts:
 
 
 def renamed(reference: Any, id: str, name: str) -> Any:
-    """Return ``reference`` with this id and name, but still as the same file."""
+    """Return ``reference`` with this id and name. Its target file stays the same."""
     kind, _, old, file = named(reference)
     target = reference.target if name == old else file
     return attrs.evolve(reference, target=target, **{f"{kind}_id": id, f"{kind}_name": name})
@@ -105,7 +105,8 @@ def with_references(spec: TaskSpec, change: Callable[[Any], Any]) -> TaskSpec:
 
 
 def with_names(spec: TaskSpec, name_of: NameOf) -> TaskSpec:
-    """Return ``spec`` with the names of secrets and configs from ``name_of``; files stay."""
+    """Return ``spec`` with the names of secrets and configs from ``name_of``. Their target files
+    stay the same."""
 
     def change(reference: Reference) -> Reference:
         kind, id, name, _ = named(reference)

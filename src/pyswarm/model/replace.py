@@ -1,4 +1,4 @@
-"""Changed copies of immutable values, fast for frequent classes.
+"""Creates modified copies of immutable values, with a fast path for frequently copied classes.
 
 A frozen class forbids assignment, so a changed copy usually runs the whole constructor (about 6 µs
 for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.codegen`),
@@ -21,7 +21,8 @@ from pyswarm.model.objects import Lock, Node, Service, Task, TaskStatus
 T = TypeVar("T")
 
 HOT_CLASSES: tuple[type, ...] = (Task, Node, Service, TaskStatus, Lock)
-"""Classes for which :func:`replace` skips the constructor, since they change by thousands."""
+"""Classes for which :func:`replace` skips the constructor, since thousands of them change in one
+turn."""
 
 
 def stamped(value: T, version: int, created_at: float, updated_at: float) -> T:

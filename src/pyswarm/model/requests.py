@@ -36,7 +36,8 @@ from pyswarm.model.value import since, value
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateService:
-    """Create a service. Its first tasks wait for ``after``: (name of a service, condition)."""
+    """Create a service. Its first tasks wait for the conditions in ``after``, each given as (name
+    of a service, condition)."""
 
     spec: ServiceSpec
     id: str = ""
@@ -55,8 +56,8 @@ class UpdateService:
     rollback: bool = False
     resume: bool = attrs.field(default=False, metadata=since(2))
     reason: str = attrs.field(default="", metadata=since(2))
-    """The reason of a program that changes only the number of replicas. Such a change does not
-    disturb an update, and a rollback does not undo it."""
+    """The reason that a program gives for changing only the number of replicas. Such a change does
+    not disturb an update, and a rollback does not undo it."""
 
 
 @value
@@ -132,7 +133,8 @@ class CreateConfig:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateConfig_:
-    """As :class:`UpdateSecret`. (``UpdateConfig`` has the settings of rolling updates.)"""
+    """Like :class:`UpdateSecret`, for a config. The underscore distinguishes it from
+    ``UpdateConfig``, the settings of rolling updates."""
 
     id: str
     version: int
@@ -284,7 +286,7 @@ class UpdateNode:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveNode:
-    """``force`` removes a node even if it is not down."""
+    """Remove a node. With ``force``, it is removed even if it is not down."""
 
     node_id: str
     force: bool = False
@@ -293,7 +295,8 @@ class RemoveNode:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateSwarm:
-    """New settings, and new tokens and keys to rotate to ("" or None keeps the current one)."""
+    """Change the swarm's settings, and rotate to new tokens and keys. "" or None keeps the current
+    one."""
 
     version: int
     spec: SwarmSpec
@@ -534,7 +537,7 @@ class Fence:
 @value
 @attrs.frozen(weakref_slot=False)
 class RequestScope:
-    """What applies to every request of a ``lease.cluster``: the ``fences`` that must hold in its
+    """The conditions on every request of a ``lease.cluster``: the ``fences`` that must hold in its
     turn, and the ``owner`` of the objects that it creates."""
 
     fences: tuple[Fence, ...] = ()

@@ -8,7 +8,7 @@ from pyswarm.model.value import Spec, since
 
 NANO = 1_000_000_000
 """The number of nano-CPUs in one CPU."""
-UNIT = 1000  # Thousandths in one unit of a generic resource
+UNIT = 1000  # thousandths in one unit of a generic resource
 
 
 @attrs.frozen(weakref_slot=False, repr=False)

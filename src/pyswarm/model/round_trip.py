@@ -27,7 +27,7 @@ class ConversionError(Exception):
         return f"{self.reason} @ ${self.path}"
 
 
-def at(step: str, function: Callable[..., Any], *args: object) -> Any:
+def call_at_step(step: str, function: Callable[..., Any], *args: object) -> Any:
     """Call ``function``, and add ``step`` to the path of its error."""
     try:
         return function(*args)
@@ -40,10 +40,10 @@ def at(step: str, function: Callable[..., Any], *args: object) -> Any:
         raise ConversionError(str(error) or type(error).__name__, step) from error
 
 
-def at_root(function: Callable[..., Any], *args: object) -> Any:
+def call_at_root(function: Callable[..., Any], *args: object) -> Any:
     """Call ``function`` for a whole value. Unbounded recursion becomes a ``ConversionError``."""
     try:
-        return at("", function, *args)
+        return call_at_step("", function, *args)
     except RecursionError:
         raise ConversionError("the value contains itself or is nested too deeply") from None
 
@@ -72,7 +72,7 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
         return
     if (names := _field_names(cls)) is not None:
         for name in names:
-            at(
+            call_at_step(
                 f".{name}",
                 check_same,
                 getattr(value, name, None),
@@ -86,17 +86,17 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
             is_default = name not in value.model_fields_set
             if is_default and fields.get(name) == fields_back.get(name):
                 continue
-            at(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
+            call_at_step(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
     elif isinstance(value, list | tuple | deque) and len(value) == len(back):
         for index, pair in enumerate(zip(value, back, strict=True)):
-            at(f"[{index}]", check_same, *pair, exempt)
+            call_at_step(f"[{index}]", check_same, *pair, exempt)
     elif isinstance(value, Mapping | set | frozenset) and len(value) == len(back):
         keys = {key: key for key in back}
         for key in value:
             if key in keys:
-                at(f"[{key!r}]", check_same, key, keys[key], exempt)
+                call_at_step(f"[{key!r}]", check_same, key, keys[key], exempt)
                 if isinstance(value, Mapping):
-                    at(f"[{key!r}]", check_same, value[key], back[key], exempt)
+                    call_at_step(f"[{key!r}]", check_same, value[key], back[key], exempt)
             elif exempt is None or not exempt(type(key)):
                 raise ConversionError(f"a {type(key).__name__} key or member would be changed")
         if hasattr(value, "move_to_end") and list(value) != list(back):

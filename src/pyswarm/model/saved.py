@@ -1,4 +1,5 @@
-"""The saved form of a part that works without a swarm, such as an allocator or the scheduler.
+"""Saves and loads the state of a component that works without a swarm, such as an allocator or the
+scheduler.
 
 It is one JSON object, tagged with the class and a format number. Model objects are embedded in the
 encoding of the log, which every later release can read.
@@ -23,7 +24,7 @@ FORMAT = 1
 
 
 def encode(kind: str, **fields: object) -> bytes:
-    """Return the saved form of a part of class ``kind``."""
+    """Return the saved form of a component of class ``kind``."""
     return json.dumps({"kind": kind, "format": FORMAT, **fields}).encode()
 
 

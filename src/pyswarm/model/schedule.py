@@ -41,13 +41,15 @@ NICKNAMES = {
     "@annually": "0 0 1 1 *",
 }
 
-LENGTH_MAX = 200  # characters of an expression: several times those of the longest useful one
+# The maximum length of an expression: several times that of the longest useful one.
+LENGTH_MAX = 200
 LATE_MAX_S = 300.0
-"""The most that a run may be late: leaders change in seconds, and managers start again in minutes.
-A run that would be later counts as missed."""
+"""The maximum delay of a run. It allows for a change of leader, which takes seconds, and for a
+restart of the managers, which takes minutes. A run that would be later counts as missed."""
 
-COUNTED_MAX = 100
-"""The most missed runs that are counted at once, to bound the work after a long time."""
+MISSED_COUNT_MAX = 100
+"""The maximum number of missed runs that are counted at once, to bound the work after a long
+time."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -64,17 +66,17 @@ class Schedule:
         return next(self._times(at), None)
 
     def due(self, since: float, now: float) -> tuple[float | None, int]:
-        """Return the last time that was due after ``since`` and until ``now`` (None if there is
-        none, or if it is too late for it), and the number of missed runs."""
-        times = list(islice(takewhile(lambda at: at <= now, self._times(since)), COUNTED_MAX))
-        if len(times) == COUNTED_MAX:
+        """Return the last due time after ``since`` and up to ``now``, and the number of missed
+        runs. The time is None if there is none, or if it is too late to run it."""
+        times = list(islice(takewhile(lambda at: at <= now, self._times(since)), MISSED_COUNT_MAX))
+        if len(times) == MISSED_COUNT_MAX:
             recent = self._times(max(times[-1], now - LATE_MAX_S))
             times += takewhile(lambda at: at <= now, recent)
         if not times or now - times[-1] > LATE_MAX_S:
             return None, len(times)
         return times[-1], len(times) - 1
 
-    def shown(self, at: float) -> str:
+    def format_time(self, at: float) -> str:
         """Format a time as clocks in the time zone show it."""
         return f"{_local(at, self.timezone):%Y-%m-%d %H:%M %Z}"
 
@@ -144,9 +146,9 @@ def _local(at: float, timezone: str) -> datetime:
 
 @cache
 def _zone(name: str) -> ZoneInfo:
-    if name in _OF_THE_MACHINE:
+    if name in _HOST_DEPENDENT_ZONES:
         raise KeyError(name)
     return ZoneInfo(name)
 
 
-_OF_THE_MACHINE = ("localtime", "posixrules")  # names that mean another zone on each node
+_HOST_DEPENDENT_ZONES = ("localtime", "posixrules")  # names that mean another zone on each node

@@ -418,9 +418,9 @@ class RaftSettings(Spec):
     log_entries_for_slow_followers: int = attrs.field(default=500, metadata=at_least(0))
     """The number of entries that are kept behind a snapshot."""
     heartbeat_tick: int = 1
-    """It is only stored, for compatibility with Docker."""
+    """This is only stored, for compatibility with Docker."""
     election_tick: int = 10
-    """It is only stored, for compatibility with Docker."""
+    """This is only stored, for compatibility with Docker."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -447,7 +447,8 @@ class SwarmSpec(Spec):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class VolumeAccessMode(Spec):
-    """``scope``: single-node or multi-node. ``sharing``: none, read-only, one-writer or all."""
+    """How a cluster volume may be used. ``scope`` is single-node or multi-node, and ``sharing`` is
+    none, read-only, one-writer or all."""
 
     scope: str = "single-node"
     sharing: str = "none"

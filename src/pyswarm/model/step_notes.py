@@ -6,16 +6,16 @@ the task from running, or what led to its failure. An older manager keeps both a
 
 from __future__ import annotations
 
-STEPS = ("starting", "started")  # the steps that can have a note
+STEPS_WITH_NOTES = ("starting", "started")  # the steps that can have a note
 
 
 def with_note(message: str, note: str) -> str:
     """Return a message with its note replaced by this one; "" removes it."""
-    step = split(message)[0]
+    step = split_note(message)[0]
     return f"{step}: {note}" if note else step
 
 
-def split(message: str) -> tuple[str, str]:
+def split_note(message: str) -> tuple[str, str]:
     """Return the step and the note of a message."""
     step, colon, note = message.partition(": ")
-    return (step, note) if colon and step in STEPS else (message, "")
+    return (step, note) if colon and step in STEPS_WITH_NOTES else (message, "")

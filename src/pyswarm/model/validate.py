@@ -96,7 +96,7 @@ def validate_service_spec(
         check()
 
 
-def mistakes(spec: ServiceSpec, *, expand: Expand) -> Iterator[tuple[str, InvalidArgument]]:
+def spec_errors(spec: ServiceSpec, *, expand: Expand) -> Iterator[tuple[str, InvalidArgument]]:
     """Yield the errors of all rules that a spec breaks, not only the first, each with the part that
     it concerns ("resources", "mounts", …). Constraints are not checked."""
     container = spec.task.container

@@ -40,8 +40,8 @@ T = TypeVar("T")
 Convert = Callable[[Any], Any]
 
 INT_MAX = 2**63 - 1  # integers have 64 bits in the log and in messages
-SHOWN_CHARACTERS_MAX = 200  # the part of a wrong value that an error shows
-NAMED_CLASSES_MAX = 5  # the most accepted classes that an error lists
+SHOWN_CHARACTERS_MAX = 200  # how much of an invalid value an error shows
+NAMED_CLASSES_MAX = 5  # the maximum number of accepted classes that an error lists
 
 
 class Spec(Serializable):
@@ -156,11 +156,11 @@ def value_repr(self: Any) -> str:
         content = getattr(self, field.name)
         if not field.repr or (field.default is not attrs.NOTHING and content == field.default):
             continue
-        shown.append(f"{field.name}={_shown(content)}")
+        shown.append(f"{field.name}={_short_repr(content)}")
     return f"{self.__class__.__name__}({', '.join(shown)})"
 
 
-def _shown(content: Any) -> str:
+def _short_repr(content: Any) -> str:
     if isinstance(content, bytes):
         return f"<{len(content)} bytes>"
     return str(content) if isinstance(content, Enum) else repr(content)
@@ -186,7 +186,7 @@ def _equality(cls: Any) -> Callable[[Any, Any], Any]:
 # -- the generated constructor
 
 _QUICK = {str: "str", int: "int", float: "float", bool: "bool", bytes: "bytes"}
-_BEYOND = {int: f" or not {-INT_MAX} <= {{0}} <= {INT_MAX}", float: " or {0} - {0}"}
+_RANGE_CHECKS = {int: f" or not {-INT_MAX} <= {{0}} <= {INT_MAX}", float: " or {0} - {0}"}
 """Conditions under which a number of the right class is refused: too large, infinite or NaN."""
 
 
@@ -224,7 +224,7 @@ def _check_line(cls: type, field: Any, hint: Any, scope: dict[str, Any]) -> str:
     is_plain = "at_least" not in field.metadata
     if hint in _QUICK and is_plain:
         test = f"{name}.__class__ is not {_QUICK[hint]}"
-        return f"if {test}{_BEYOND.get(hint, '').format(name)}: {call}"
+        return f"if {test}{_RANGE_CHECKS.get(hint, '').format(name)}: {call}"
     tests = [] if field.default is attrs.NOTHING else [f"{name} is not default_{name}"]
     exact = _exact_class(hint) if is_plain else None
     if exact is not None:
@@ -252,7 +252,7 @@ def _field_converter(cls: type, field: Any, hint: Any) -> Convert:
         try:
             result = convert(content)
         except WrongKindError as wrong:
-            raise _refusal(where, content, wrong, is_shown=is_shown) from None
+            raise _wrong_type_error(where, content, wrong, is_shown=is_shown) from None
         limit = metadata.get("at_least")
         if limit is not None and result is not None and result < limit:
             sentence = metadata["sentence"] or f"{where} must be at least {limit}, not {result}"
@@ -272,7 +272,9 @@ class WrongKindError(Exception):
         self.indexes: tuple[int, ...] = ()  # of the wrong element, if the value is a list
 
 
-def _refusal(where: str, content: Any, wrong: WrongKindError, *, is_shown: bool) -> InvalidArgument:
+def _wrong_type_error(
+    where: str, content: Any, wrong: WrongKindError, *, is_shown: bool
+) -> InvalidArgument:
     details = {"field": where}
     for index in wrong.indexes:
         where, content = f"{where}[{index}]", content[index]

@@ -226,7 +226,7 @@ def _counted(cls: type) -> Iterator[tuple[int, Any]]:
 
 
 def _call(scope: dict[str, Any], name: str, function: Function | None, content: str = "v") -> str:
-    """Return the expression for a content: as it is, or through ``function``."""
+    """Return the source text for ``content``, wrapped in a call of ``function`` if there is one."""
     if function is None:
         return content
     scope[name] = function
@@ -244,14 +244,14 @@ def _refuse_field(cls: type, data: Mapping[Any, Any]) -> None:
 
 # -- encoding and decoding by annotation
 
-_AS_IT_IS: tuple[Any, ...] = (str, int, float, bool, bytes, Any)
+_PLAIN_TYPES: tuple[Any, ...] = (str, int, float, bool, bytes, Any)
 
 _KEYS: dict[tuple[str, Any], Function] = {
     ("id", str): str.__str__,
     ("name", str): str.__str__,
     ("slot", int): index,
 }
-"""The fields by which a store files objects, with functions that refuse other types. Even trusted
+"""The fields by which a store indexes objects, with functions that refuse other types. Even trusted
 decoders check these: a wrong one would fail only while an entry is half installed."""
 
 
@@ -286,7 +286,7 @@ def _encoded_plain(scope: dict[str, Any], name: str, hint: Any, content: str) ->
     origin = typing.get_origin(hint)
     if hint is float:
         return f"float({content})"  # so that 5 and 5.0, which are equal, have the same encoding
-    if hint in _AS_IT_IS or (origin is not None and issubclass(origin, Mapping)):
+    if hint in _PLAIN_TYPES or (origin is not None and issubclass(origin, Mapping)):
         return content
     if origin is tuple:
         return _encoded_tuple(scope, name, typing.get_args(hint), content)
@@ -345,7 +345,7 @@ def _decode_one_of(classes: tuple[type, ...], trusted: bool) -> Function:
 def _decode_plain(hint: Any, name: str, trusted: bool) -> Function | None:
     if trusted and (name, hint) in _KEYS:
         return _KEYS[name, hint]
-    if hint in _AS_IT_IS:
+    if hint in _PLAIN_TYPES:
         # Ids and messages repeat in a hundred thousand tasks: let them share one string.
         return intern if hint is str and (name.endswith("_id") or name == "message") else None
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)

@@ -1,10 +1,10 @@
 """Internal: forwarding rules and name resolution, derived only from the leader's updates to a node.
 
-For published ports, ``view`` stores the updates, ``plane`` derives rules from them, ``balancer``
-chooses among the tasks behind a port, and ``proxy_protocol`` writes the header that gives a task
-its client's address. The sockets are in :mod:`pyswarm.dataplane.mesh`. For overlay networks,
-``topology`` stores the updates, ``names`` and ``answers`` resolve names, and ``overlay`` derives
-rules for the kernel.
+For published ports, ``view`` stores the updates, ``forwarding`` derives rules from them,
+``balancer`` chooses among the tasks behind a port, and ``proxy_protocol`` writes the header that
+gives a task its client's address. The sockets are in :mod:`pyswarm.dataplane.mesh`. For overlay
+networks, ``topology`` stores the updates, ``names`` and ``answers`` resolve names, and ``overlay``
+derives rules for the kernel.
 """
 
 from typing import TYPE_CHECKING
@@ -17,18 +17,18 @@ from pyswarm.network.answers import (
     answer as answer,
 )
 from pyswarm.network.balancer import Balancer as Balancer
+from pyswarm.network.forwarding import (
+    Forward as Forward,
+    Port as Port,
+    Target as Target,
+    data_plane as data_plane,
+)
 from pyswarm.network.loopback_rules import (
     LoopbackListener as LoopbackListener,
     listener_rules as listener_rules,
 )
 from pyswarm.network.names import Names as Names
 from pyswarm.network.overlay import difference as difference, overlay_rules as overlay_rules
-from pyswarm.network.plane import (
-    Forward as Forward,
-    Port as Port,
-    Target as Target,
-    data_plane as data_plane,
-)
 from pyswarm.network.topology import NetworksView as NetworksView, NetworkView as NetworkView
 from pyswarm.network.view import TrafficView as TrafficView
 

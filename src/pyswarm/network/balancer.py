@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from pyswarm.env import Rng
-from pyswarm.network.plane import Target
+from pyswarm.network.forwarding import Target
 
 
 class Balancer:
@@ -83,7 +83,7 @@ class Balancer:
         """Prefer other tasks until then, since this one could not be reached."""
         self._cooldowns[task_id] = until
 
-    def rest_node(self, node_id: str, until: float) -> None:
+    def cool_down_node(self, node_id: str, until: float) -> None:
         """Prefer the tasks of other nodes until then, since this node did not answer."""
         self._node_cooldowns[node_id] = until
 

@@ -15,8 +15,8 @@ import attrs
 from pyswarm.model.session import NetworkMember
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import PublishMode
+from pyswarm.network.forwarding import Forward, Port, Target
 from pyswarm.network.loopback import loopback_of
-from pyswarm.network.plane import Forward, Port, Target
 from pyswarm.network.topology import NetworksView, NetworkView, Subject
 
 

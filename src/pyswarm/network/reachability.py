@@ -22,7 +22,7 @@ class ReachabilityTracker:
         self._asked: Sequence[str] = ()
         self._waiting: list[str] = []
 
-    def turn(self, nodes: Iterable[str], answered: Collection[str]) -> Sequence[str]:
+    def next_round(self, nodes: Iterable[str], answered: Collection[str]) -> Sequence[str]:
         """Update the status of the nodes of the last round from those that ``answered``. Return
         which of ``nodes`` to ping next."""
         known = dict.fromkeys(nodes)

@@ -50,7 +50,7 @@ def check_expected(view: Reader, expected: tuple[tuple[str, str, int], ...]) -> 
             )
 
 
-def with_ids(view: Reader, step: Step) -> Step:
+def resolve_references(view: Reader, step: Step) -> Step:
     """Return ``step`` with the ids of secrets and configs that its service refers to only by
     name."""
     spec = getattr(step, "spec", None)
@@ -69,7 +69,7 @@ def with_ids(view: Reader, step: Step) -> Step:
     return step if task is spec.task else attrs.evolve(step, spec=changed)
 
 
-def about(view: Reader, step: Step) -> dict[str, str]:
+def error_details(view: Reader, step: Step) -> dict[str, str]:
     """Return the kind and name of a step's object, for the details of an error."""
     if isinstance(step, CreateObject):
         return {"kind": "resource", "name": stored_name(step.kind, step.name)}

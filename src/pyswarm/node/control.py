@@ -29,9 +29,9 @@ from pyswarm.node import (
     settings,
     volumes,
 )
-from pyswarm.node.batch import about, check_expected, check_size, with_ids
+from pyswarm.node.batch import check_expected, check_size, error_details, resolve_references
 from pyswarm.node.context import Context
-from pyswarm.node.stack_record import delete_unused_undo_plan, remember
+from pyswarm.node.stack_record import delete_unused_undo_plan, save_undo_plan
 from pyswarm.node.turn import kind_of
 from pyswarm.store import Transaction
 
@@ -73,9 +73,9 @@ def run_batch_in_slices(
     ]
     for number, step in enumerate(request.steps, 1):
         try:
-            run(tx, with_ids(tx, step), context)
+            run(tx, resolve_references(tx, step), context)
         except SwarmError as error:
-            error.details |= about(tx, step)
+            error.details |= error_details(tx, step)
             raise
         if not number % STEPS_PER_SLICE:
             yield
@@ -90,7 +90,7 @@ def run_batch_in_slices(
         delete_unused_undo_plan(tx, stack, context.rng)
     if request.stack and (tx.mark() > mark or not request.steps):  # admission may undo all steps
         mark = tx.mark()
-        remember(tx, request.stack, request.back, context.rng)
+        save_undo_plan(tx, request.stack, request.back, context.rng)
         _adopt(tx, mark, context)
     return lock
 

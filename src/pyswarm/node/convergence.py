@@ -24,7 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.step_notes import split
+from pyswarm.model.step_notes import split_note
 from pyswarm.node.convergence_results import (
     Blocked as Blocked,
     Converged as Converged,
@@ -399,7 +399,7 @@ def _describe_ended(tasks: Iterable[Task]) -> str:
 
 def _error_message(task: Task) -> str:
     """Return a task's error in Docker's wording, with the output of its health check."""
-    note = split(task.message)[1]
+    note = split_note(task.message)[1]
     return f"{task.err} ({note})" if task.err and note else task.err
 
 

@@ -166,14 +166,14 @@ class ObjectMirror:
 
     def apply(self, update: Update) -> list[tuple[Action, Resource]]:
         """Apply an update, and return the changes that are new to the application."""
-        verb, content = update
-        if verb == "list":
+        action, content = update
+        if action == "list":
             listed = frozenset(content)
             gone = [id for id in self.objects if id not in listed]
             return [("remove", self.objects.pop(id)) for id in gone]
-        if verb == "remove":
+        if action == "remove":
             return [("remove", content)] if self.objects.pop(content.id, None) else []
-        if verb != "put" or (known := self.objects.get(content.id)) == content:
+        if action != "put" or (known := self.objects.get(content.id)) == content:
             return []
         self.objects[content.id] = content
         return [("create" if known is None else "update", content)]

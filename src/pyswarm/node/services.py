@@ -41,7 +41,7 @@ from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import check_name_servers, validate_service_spec
-from pyswarm.node.batch import with_ids
+from pyswarm.node.batch import resolve_references
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.node.stack_record import delete_unused_undo_plan
@@ -381,7 +381,7 @@ def _run_admission(
         return spec
     check_spec(admitted, old)
     check_within(admitted, tx.swarm.format)
-    step: Any = with_ids(tx, CreateService(admitted))
+    step: Any = resolve_references(tx, CreateService(admitted))
     return _validate_spec(tx, step.spec, context)
 
 

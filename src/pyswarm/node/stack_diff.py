@@ -30,7 +30,7 @@ from pyswarm.model.requests import (
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
 from pyswarm.node.admission import Admission
-from pyswarm.node.batch import about
+from pyswarm.node.batch import error_details
 from pyswarm.node.whatif import WhatIf, what_if
 from pyswarm.orchestrator.task import Outdated, is_wanted
 from pyswarm.scheduler.policy import MakeScheduler
@@ -145,7 +145,7 @@ def _as_admitted(
 
 
 def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Service]) -> StackChange:
-    subject = about(store, step)
+    subject = error_details(store, step)
     kind, name = subject["kind"], subject["name"]
     action = type(step).__name__.removesuffix("_").lower().removesuffix(kind)
     old: Any = store.by_name(kind, name)

@@ -36,7 +36,7 @@ def undo_plan(view: Reader, stack: str) -> UndoPlan | None:
     return UndoPlan(record.version, unpacked(Together, record.spec.payload).steps)
 
 
-def remember(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> None:
+def save_undo_plan(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> None:
     """Replace a stack's record; without ``steps``, delete it."""
     name = f"{KIND}.{stack}"
     record: Resource | None = tx.by_name("resource", name)
@@ -57,4 +57,4 @@ def delete_unused_undo_plan(tx: Transaction, stack: str, rng: Rng) -> None:
     if tx.by_name("resource", f"{KIND}.{stack}") is None:
         return
     if not any(one.spec.labels.get(NAMESPACE) == stack for one in tx.services()):
-        remember(tx, stack, (), rng)
+        save_undo_plan(tx, stack, (), rng)

@@ -12,7 +12,7 @@ from pyswarm.compose import Rules
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
 from pyswarm.model.references import named, renamed, with_references
-from pyswarm.model.validate import mistakes
+from pyswarm.model.validate import spec_errors
 from pyswarm.scheduler import Constraint
 from pyswarm.secretstore import check_name, check_payload_size
 from pyswarm.templating import check_container, check_payload
@@ -22,7 +22,7 @@ def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
     """Yield the rules that the spec breaks. Names stand in for the ids of secrets and configs,
     which it does not have yet."""
     task = with_references(spec.task, lambda one: renamed(one, named(one).name, named(one).name))
-    return mistakes(attrs.evolve(spec, task=task), expand=check_container)
+    return spec_errors(attrs.evolve(spec, task=task), expand=check_container)
 
 
 def check_content(kind: Any, spec: Any, payload: bytes | None) -> None:

@@ -81,4 +81,4 @@ def service_note(service: Service) -> str:
     if schedule is None or next_at is None or job is None:
         return ""
     missed = f", {job.missed} missed" if job.missed else ""
-    return f"runs next at {schedule.shown(next_at)}{missed}"
+    return f"runs next at {schedule.format_time(next_at)}{missed}"

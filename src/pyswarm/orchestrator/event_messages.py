@@ -16,7 +16,7 @@ from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
 from pyswarm.model.objects import UNHEALTHY_REASON
 from pyswarm.model.states import Availability, Role
-from pyswarm.model.step_notes import split
+from pyswarm.model.step_notes import split_note
 from pyswarm.orchestrator.reasons import sentence
 
 EXIT = re.compile(r"task: non-zero exit \((-?\d+)\)(?:: )?(.*)", re.DOTALL)
@@ -79,7 +79,7 @@ def describe_error(error: str) -> str:
 
 def describe_problem(task: Task) -> str:
     """Describe why a task failed, or what it waits for; "" if it does neither."""
-    note = split(task.message)[1]
+    note = split_note(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
         return note or ("waits for its health check" if _is_checked(task) else "")
     if note and task.err.endswith(UNHEALTHY_REASON):

@@ -67,9 +67,9 @@ def check_quorum_without(s: State, change: RemoveMember | DemoteMember) -> None:
     if member is None or not member.voter or s.configuration.voters == (id,):
         return
     if not s.configuration.keeps_quorum_without(id, active_members(s)):
-        verb = "remov" if isinstance(change, RemoveMember) else "demot"
+        stem = "remov" if isinstance(change, RemoveMember) else "demot"
         raise FailedPrecondition(
-            f"raft: member cannot be {verb}ed, because {verb}ing it may result in loss of quorum",
+            f"raft: member cannot be {stem}ed, because {stem}ing it may result in loss of quorum",
             hint="bring another manager back first",
         )
 

@@ -30,7 +30,7 @@ from pyswarm.runtime.backup_info import Backup as Backup
 from pyswarm.runtime.tls.keyfiles import certificate_files
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
-from pyswarm.storage.directory import hold, release
+from pyswarm.storage.directory import lock_file, unlock_file
 from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, replace_file
 from pyswarm.storage.staging import new_path, staged_directory
@@ -100,13 +100,13 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     with read_errors():
         if not (state_dir / "raft" / "manifest").exists():
             raise FailedPrecondition(f"{state_dir} holds no manager")
-        lock = hold(state_dir / LOCK)
+        lock = lock_file(state_dir / LOCK)
     try:
         with staged_directory(target, "the backup") as path, disk_errors("the backup"):
             copy_files(state_dir, path)
             return _write_manifest(path, target, None, 0, now)
     finally:
-        release(lock)
+        unlock_file(lock)
 
 
 def verify(path: Path) -> Backup:

@@ -29,6 +29,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unav
 from pyswarm.executors.ownership import check_unused
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
+from pyswarm.ioutil.loops import is_async
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.paths import checked_path
@@ -41,14 +42,14 @@ from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
 from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
-from pyswarm.node.admission import AdmissionFunction
+from pyswarm.node.admission import AdmissionFunction, admission_functions
 from pyswarm.node.machine import INIT_UNFINISHED
 from pyswarm.node.messages import JoinReply, JoinRequest
-from pyswarm.node.plugins import PLUGINS_LABEL
+from pyswarm.node.plugins import ADMISSION, FILTER, IPAM, PLUGINS_LABEL, STRATEGY, plugin_name
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import RaftConfig
-from pyswarm.runtime.custom_parts import check_has_state, check_storage, with_checked_plugins
 from pyswarm.runtime.fips import check_fips, with_fips_mode
+from pyswarm.runtime.ipam_drivers import checked_drivers
 from pyswarm.runtime.location import (
     Location,
     check_addresses,
@@ -62,10 +63,12 @@ from pyswarm.runtime.location import (
 )
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
-from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
+from pyswarm.runtime.recovery import RestartOptions, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.scheduler.filters import as_filter
+from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
+from pyswarm.scheduler.strategy import STRATEGIES, strategy_of
 from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory, Storage
 
@@ -75,7 +78,8 @@ StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
 SEED_BYTES = 16
 
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
-JOIN_ANSWER_S = 3.0  # how long one manager may take to answer before the next one is asked
+# How long one manager may take to answer before the next one is asked.
+JOIN_RESPONSE_TIMEOUT_S = 3.0
 JOIN_PAUSE_S = 0.2  # the interval between two rounds through all managers
 ALREADY_IN_SWARM = (
     "This node is already part of a swarm. Leave it first, or open its state directory "
@@ -161,6 +165,42 @@ def settings(options: Mapping[str, Any]) -> Settings:
     return Settings(**values)
 
 
+def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
+    """Return a node's options with its plug-ins and their names, as ``Settings`` takes them."""
+    options = dict(options)
+    admission = options["admission"] = admission_functions(options.get("admission", ()))
+    drivers = options["ipam"] = checked_drivers(options.get("ipam", {}))
+    names = [ADMISSION + plugin_name(one) for one in admission] + [IPAM + one for one in drivers]
+    if "strategy" in options or "filters" in options:
+        strategy = strategy_of(options.pop("strategy", None))
+        filters = [as_filter(one) for one in options.pop("filters", ())]
+        options["make_scheduler"] = scheduler_maker(strategy, filters)
+        names += [FILTER + plugin_name(one) for one in filters]
+        # Every manager has the built-in strategies.
+        if type(strategy) not in map(type, STRATEGIES.values()):
+            names.append(STRATEGY + plugin_name(strategy))
+    return options | {"plugins": tuple(sorted(set(names)))}
+
+
+def check_storage(storage: object, state_dir: object) -> None:
+    """Raise ``InvalidArgument`` unless ``storage`` is a storage, and the only place for state."""
+    if state_dir is not None:
+        raise InvalidArgument("give a state_dir or a storage, not both")
+    methods = [getattr(storage, name, None) for name in ("load", "write")]
+    if isinstance(storage, type) or not all(callable(one) and not is_async(one) for one in methods):
+        raise InvalidArgument(
+            f"not a storage: {storage!r}",
+            hint="it needs the plain methods load() and write(); see pyswarm.storage.Storage",
+        )
+
+
+def check_has_state(state: object) -> None:
+    """Raise ``InvalidArgument`` if a node is to be restarted without a state directory or
+    storage."""
+    if state is None:
+        raise InvalidArgument("restarting a node needs its state_dir or its storage")
+
+
 @attrs.frozen
 class PreparedNode:
     """A node that is ready to run."""
@@ -205,7 +245,7 @@ def _checked_executor(settings: Settings) -> Executor:
     return executor
 
 
-def described(settings: Settings, executor: Executor) -> NodeDescription:
+def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     """Return the executor's description of the node, with the name and labels from the settings."""
     found = executor.describe()
     own = {}
@@ -251,7 +291,7 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
             else:
                 _check_new(recovered)
             executor = _checked_executor(settings)
-            description = described(settings, executor)
+            description = describe_node(settings, executor)
             swarm_here = with_fips_mode(swarm, description)
             identity = Identity(new_id(Rng(_new_seed())), Role.MANAGER, swarm.id)
             location = closing.location = _reserve_address(settings)
@@ -390,7 +430,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
         async with _CloseOnError(disk) as closing:
             _check_new(recovered)
             executor = _checked_executor(settings)
-            description = described(settings, executor)
+            description = describe_node(settings, executor)
             check_fips(token, description)
             request = JoinRequest(
                 request_id=new_id(Rng(_new_seed())),
@@ -455,7 +495,7 @@ async def ask_to_join(
                         if not endpoint.send(remote, request):
                             continue
                         try:
-                            with trio.move_on_after(JOIN_ANSWER_S), write_attempt():
+                            with trio.move_on_after(JOIN_RESPONSE_TIMEOUT_S), write_attempt():
                                 reply = await answers.receive()
                                 if reply.error is None:
                                     return reply
@@ -471,7 +511,7 @@ async def ask_to_join(
 # -- restarting
 
 
-def reopen(settings: Settings, options: Resuming) -> Prepare:
+def reopen(settings: Settings, options: RestartOptions) -> Prepare:
     """Restart the node of the state directory."""
     check_has_state(settings.state)
 
@@ -498,7 +538,7 @@ def reopen(settings: Settings, options: Resuming) -> Prepare:
 
 
 async def reopen_disk(
-    state_dir: StateDir | Storage | None, options: Resuming
+    state_dir: StateDir | Storage | None, options: RestartOptions
 ) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large one takes seconds."""
     read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
@@ -516,7 +556,7 @@ def check_has_node(state_dir: StateDir, has_node: bool) -> None:
         )
 
 
-def reopen_or_found(settings: Settings, swarm: Swarm, options: Resuming) -> Prepare:
+def reopen_or_found(settings: Settings, swarm: Swarm, options: RestartOptions) -> Prepare:
     """Restart the node of the state directory, or create a new swarm if it holds none."""
     check_has_state(settings.state)
 
@@ -577,7 +617,7 @@ async def _rebuild_node(
         check_not_moved(location, record.addr)
     executor = _checked_executor(settings)
     return await _create_node(
-        *(settings, disk, location, executor, described(settings, executor), record.identity),
+        *(settings, disk, location, executor, describe_node(settings, executor), record.identity),
         incarnation=record.incarnation + 1,
         managers=record.managers,
         log=recovered.log,

@@ -28,20 +28,20 @@ from pyswarm.storage.errors import read_errors
 
 
 @attrs.frozen
-class Resuming:
+class RestartOptions:
     """The options for restarting a node."""
 
     unlock_key: UnlockKey | None = None
     force_new_cluster: bool = False
 
 
-def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False) -> Resuming:
+def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False) -> RestartOptions:
     """Validate and return the options. Raises ``InvalidUnlockKey``."""
     if isinstance(unlock_key, str):
         unlock_key = UnlockKey.parse(unlock_key)
     elif not isinstance(unlock_key, UnlockKey | None):
         raise InvalidArgument("the unlock key must be a string: SWMKEY-1-…")
-    return Resuming(unlock_key, force_new_cluster)
+    return RestartOptions(unlock_key, force_new_cluster)
 
 
 def check_not_backup(state_dir: object) -> None:

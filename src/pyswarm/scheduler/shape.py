@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 import attrs
 
 from pyswarm.model.objects import Network, Node, Task
-from pyswarm.model.platforms import runs
+from pyswarm.model.platforms import can_run
 from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
@@ -165,22 +165,22 @@ def has_plugin(node: Node, need: PluginNeed) -> bool:
 
 def platform_matches(wanted: Platform, node: Node) -> bool:
     """Return whether a node has the wanted platform; an empty field matches anything."""
-    return node.description is not None and runs(node.description.platform, wanted)
+    return node.description is not None and can_run(node.description.platform, wanted)
 
 
 class Shape:
     """The needs that tasks share, with cached results."""
 
     __slots__ = (
-        "needs",
+        "classes",
         "constraints",
-        "node_constraints",
         "discrete",
         "dynamic",
-        "party",
-        "classes",
-        "tests",
         "excluded",
+        "needs",
+        "node_constraints",
+        "party",
+        "tests",
     )
 
     def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:

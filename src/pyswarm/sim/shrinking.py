@@ -18,7 +18,7 @@ from pyswarm.sim.simulation import History
 Play = Callable[[Plan, int], History]
 
 
-class Shrinking:
+class Shrinker:
     """The smallest history so far that breaks the same invariant."""
 
     def __init__(self, plan: Plan, seed: int, play: Play = Plan.play) -> None:

@@ -128,14 +128,14 @@ class FileDirectory:
         files = files or SystemFiles()
         with disk_errors(f"the state directory {path}"):
             files.make_directory(path)
-            lock = hold(path / "lock")
+            lock = lock_file(path / "lock")
         try:
             _warn_if_writable_by_others(path)
             with read_errors():
                 ring = open_ring(path, files, unlock_key, entropy, unlock_key_version)
                 return cls(path, lock, ring, files, deliver)
         except BaseException:
-            release(lock)
+            unlock_file(lock)
             raise
 
     @staticmethod
@@ -161,7 +161,7 @@ class FileDirectory:
         with disk_errors("the state directory"):
             if not path.exists():
                 return
-            lock = hold(path / "lock")
+            lock = lock_file(path / "lock")
             try:
                 remove_file(files, path / "keys")
                 for below in (path / "certificates", path / "raft"):
@@ -172,7 +172,7 @@ class FileDirectory:
                 remove_file(files, path / "state")
                 files.sync_directory(path)
             finally:
-                release(lock)
+                unlock_file(lock)
 
     @property
     def state(self) -> StateFile:
@@ -286,7 +286,7 @@ class FileDirectory:
             self._state.close_blocking()
             self._hidden.close()
             lock, self._lock = self._lock, -1
-            release(lock)
+            unlock_file(lock)
 
 
 def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:
@@ -300,8 +300,8 @@ def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:
     return done
 
 
-def hold(path: Path) -> int:
-    """Lock the file ``path`` until :func:`release` or the end of the process.
+def lock_file(path: Path) -> int:
+    """Lock the file ``path`` until :func:`unlock_file` or the end of the process.
 
     Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node of this process
     is refused like one of another process.
@@ -322,8 +322,8 @@ def hold(path: Path) -> int:
     return fork.close_on_fork(fd)
 
 
-def release(lock: int) -> None:
-    """Release a lock that :func:`hold` returned."""
+def unlock_file(lock: int) -> None:
+    """Release a lock that :func:`lock_file` returned."""
     # Closing is not enough while a child that was forked a moment ago still has the descriptor.
     import fcntl  # Unix only
 

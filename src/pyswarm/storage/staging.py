@@ -42,7 +42,7 @@ def staged_directory(target: Path, what: str) -> Iterator[Path]:
         if not os.path.lexists(target.parent):  # a file there is "not a directory" in the next step
             files.make_directory(target.parent)
         remove_stale(target)
-        path, lock = _begun(target)
+        path, lock = _create_part(target)
     try:
         yield path
         with disk_errors(what):
@@ -87,7 +87,7 @@ def remove_stale(target: Path) -> None:
                 os.close(lock)
 
 
-def _begun(target: Path) -> tuple[Path, int]:
+def _create_part(target: Path) -> tuple[Path, int]:
     """Create a part and lock it; return its path and lock. The part has a unique name, since other
     processes may make the same target. If one of them removed it as stale before it was locked, it
     is created again."""
@@ -98,7 +98,7 @@ def _begun(target: Path) -> tuple[Path, int]:
             with contextlib.suppress(OSError):  # some file systems have no modes
                 path.chmod(0o700)  # whatever the umask
             lock = os.open(path / MARK, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-            if _is_held(lock):
+            if _try_lock(lock):
                 return path, fork.close_on_fork(lock)
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
@@ -108,7 +108,7 @@ def _begun(target: Path) -> tuple[Path, int]:
         os.close(lock)
 
 
-def _is_held(lock: int) -> bool:
+def _try_lock(lock: int) -> bool:
     import fcntl  # Unix only
 
     try:

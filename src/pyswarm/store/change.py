@@ -39,8 +39,8 @@ class Change(NamedTuple, Generic[T_co]):
         return found
 
     def __repr__(self) -> str:
-        verb = "created" if self.old is None else "deleted" if self.new is None else "updated"
-        return f"<{self.kind} {self.id} {verb}: {self.because}>"
+        action = "created" if self.old is None else "deleted" if self.new is None else "updated"
+        return f"<{self.kind} {self.id} {action}: {self.because}>"
 
 
 Changes: TypeAlias = Sequence[Change]

@@ -30,7 +30,7 @@ from pyswarm.model.wire import decoder_of, pack, patch
 from pyswarm.store.change import Change
 from pyswarm.store.sizes import Fields, written_fields
 from pyswarm.store.snapshot import MALFORMED_CHUNK
-from pyswarm.store.taskform import TaskReader, TaskWriter, interned_service
+from pyswarm.store.task_codec import TaskReader, TaskWriter, interned_service
 
 MAGIC = b"pswe"
 FORMAT = 1

@@ -15,7 +15,7 @@ from pyswarm.model.objects import Service, Task
 from pyswarm.model.wire import differ_of, encode, encoder_of, pack
 from pyswarm.store.change import Change
 from pyswarm.store.reader import Reader
-from pyswarm.store.taskform import STAMPS, TaskWriter
+from pyswarm.store.task_codec import STAMPS, TaskWriter
 
 Fields = dict[int, Any]
 

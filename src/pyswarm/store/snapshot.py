@@ -22,7 +22,7 @@ import msgpack
 
 from pyswarm.model.objects import KINDS, Service, Task
 from pyswarm.model.wire import MALFORMED, encode, encoder_of
-from pyswarm.store.taskform import TaskWriter
+from pyswarm.store.task_codec import TaskWriter
 
 MAGIC = b"psws"
 FORMAT = 1

@@ -28,7 +28,7 @@ from pyswarm.store.snapshot import (
     SnapshotWriter,
 )
 from pyswarm.store.table import Table
-from pyswarm.store.taskform import TaskReader, interned_service
+from pyswarm.store.task_codec import TaskReader, interned_service
 from pyswarm.store.transaction import TURN_CHANGES_MAX, Transaction
 from pyswarm.store.watch import HISTORY_CHANGES_MAX, History, Watch
 

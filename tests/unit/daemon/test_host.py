@@ -345,7 +345,7 @@ async def test_unanswered_join_continues_in_the_background(
 ) -> None:
     """Until somebody does; or until it is given up."""
     monkeypatch.setattr(host, "JOIN_WAIT_S", 0.05)
-    monkeypatch.setattr(founding, "JOIN_ANSWER_S", 0.2)
+    monkeypatch.setattr(founding, "JOIN_RESPONSE_TIMEOUT_S", 0.2)
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one, hosted(tmp_path / "b", network) as other:
         token = str(JoinToken.generate(RootCA.create(0.0)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model.parse import parse_platform
-from pyswarm.model.platforms import runs
+from pyswarm.model.platforms import can_run
 
 
 @pytest.mark.parametrize(
@@ -36,5 +36,5 @@ def test_platform_runs_only_compatible_images(
     machine: str, images: list[str], others: list[str]
 ) -> None:
     node = parse_platform(machine)
-    found = {image: runs(node, parse_platform(image)) for image in [*images, *others]}
+    found = {image: can_run(node, parse_platform(image)) for image in [*images, *others]}
     assert found == {**dict.fromkeys(images, True), **dict.fromkeys(others, False)}

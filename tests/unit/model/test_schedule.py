@@ -10,7 +10,7 @@ import pytest
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import service_spec
 from pyswarm.model.label_settings import check_settings
-from pyswarm.model.schedule import COUNTED_MAX, LATE_MAX_S, parse_schedule
+from pyswarm.model.schedule import LATE_MAX_S, MISSED_COUNT_MAX, parse_schedule
 
 BERLIN = "Europe/Berlin"
 
@@ -51,7 +51,8 @@ def test_due_run_starts_unless_too_late_and_is_otherwise_counted_as_missed() -> 
     assert hourly.due(3600.0, 4 * 3600.0 + LATE_MAX_S) == (4 * 3600.0, 2)
     assert hourly.due(3600.0, 4 * 3600.0 + LATE_MAX_S + 1) == (None, 3)
     last, missed = parse_schedule("* * * * *").due(0.0, 1e9)
-    assert last == 1e9 - 1e9 % 60 and missed >= COUNTED_MAX  # years later, without counting all
+    # Years later, without counting all.
+    assert last == 1e9 - 1e9 % 60 and missed >= MISSED_COUNT_MAX
 
 
 @pytest.mark.parametrize(

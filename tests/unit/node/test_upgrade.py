@@ -49,10 +49,10 @@ def versions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Versions]:
     monkeypatch.setattr(
         formats, "_since", lambda field: FORMAT if field.name == "stop_signal" else 1
     )
-    for cached in (formats._newer, formats._deeper):
+    for cached in (formats._newer_fields, formats._nested_fields):
         cached.cache_clear()
     yield made
-    for cached in (formats._newer, formats._deeper):
+    for cached in (formats._newer_fields, formats._nested_fields):
         cached.cache_clear()
 
 

@@ -30,7 +30,7 @@ from pyswarm.raft.records import TRAILER_BYTES
 from pyswarm.runtime.node_disk import Disk, open_disk
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, MissingFile, OtherNode, ReadFailed
-from pyswarm.storage.directory import hold
+from pyswarm.storage.directory import lock_file
 from pyswarm.storage.wal import SEGMENT_BYTES
 
 ME = NodeRecord(
@@ -186,7 +186,7 @@ async def test_read_failure_names_the_file(tmp_path, name) -> None:
     (tmp_path / name).mkdir()
     with pytest.raises(ReadFailed, match=f"cannot read .*/{name}: Is a directory"):
         open_disk(tmp_path)
-    os.close(hold(tmp_path / "lock"))  # nobody holds on to it
+    os.close(lock_file(tmp_path / "lock"))  # nobody holds on to it
 
 
 async def test_torn_tails_are_reported_in_the_recovery_notes(tmp_path) -> None:

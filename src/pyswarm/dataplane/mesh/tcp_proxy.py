@@ -199,7 +199,7 @@ class PendingClient:
             self._join(stream)
             return
         if not is_reached:
-            self.proxy.balancer.rest_node(
+            self.proxy.balancer.cool_down_node(
                 self.target.node_id, self.proxy.loop.now + AVOID_UNREACHABLE_S
             )
         self._on_refused()

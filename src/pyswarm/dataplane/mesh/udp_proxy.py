@@ -131,7 +131,9 @@ class UdpProxy(Proxy):
         def answered(stream: TunnelStream | None, is_reached: bool) -> None:
             if stream is None:
                 if not is_reached:
-                    self.balancer.rest_node(target.node_id, self.loop.now + AVOID_UNREACHABLE_S)
+                    self.balancer.cool_down_node(
+                        target.node_id, self.loop.now + AVOID_UNREACHABLE_S
+                    )
                 lost()
                 return
             stream.on_datagram, stream.on_lost = answer, lost

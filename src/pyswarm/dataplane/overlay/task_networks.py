@@ -325,7 +325,9 @@ class TaskNetworks:
             }
             nodes.pop(self._agent.node_id, None)
             before = reach.lost
-            turn = reach.turn(nodes, [id for id, address in asked.items() if address in there])
+            turn = reach.next_round(
+                nodes, [id for id, address in asked.items() if address in there]
+            )
             asked = {id: nodes[id].addresses[0] for id in turn}
             kernel.pings.send(asked.values())
             if reach.lost != before:

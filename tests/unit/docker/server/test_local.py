@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from pyswarm.agent import Exited, Operation, Started
-from pyswarm.agent.vocabulary import Perform
+from pyswarm.agent.events import Perform
 from pyswarm.docker.api.container_view import container_row, status_text
 from pyswarm.docker.server.local import LocalNode
 from pyswarm.executors.bridge import ExecutorBridge

@@ -51,7 +51,7 @@ from pyswarm.model import (
 from pyswarm.model.backoff import retry_note
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
-from pyswarm.model.step_notes import split
+from pyswarm.model.step_notes import split_note
 from pyswarm.model.validate import is_ip_address
 
 PLUGIN = "plugin"
@@ -383,7 +383,7 @@ def _show_status(task: Task) -> dict[str, Any]:
     return {
         "Timestamp": format_time(task.status_at),
         "State": str(task.state),
-        **omitempty(Message=split(task.message)[0], Err=task.err or retry_note(task)),
+        **omitempty(Message=split_note(task.message)[0], Err=task.err or retry_note(task)),
         **nonnull(ContainerStatus=container if _had_container(task) else None),
         "PortStatus": omitempty(
             Ports=[show_port(port) for port in published_on_host(task.port_status)]

@@ -50,9 +50,9 @@ from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
 from pyswarm.model import Config, NetworkSpec, Node, Role, Sealed, Secret, ServiceSpec, Swarm
 from pyswarm.model.requests import CreateService, Step, Together
 from pyswarm.node.admission import Admission
-from pyswarm.node.batch import about, with_ids
+from pyswarm.node.batch import error_details, resolve_references
 from pyswarm.node.convergence import Blocked
-from pyswarm.node.stack_record import remember
+from pyswarm.node.stack_record import save_undo_plan
 from pyswarm.runtime.log_broker import LogSource
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
@@ -324,14 +324,16 @@ class DockerMember(StoreBackend):
         finally:  # also after a partial write, since a rollback skips steps that were not applied
             if body.stack:
                 tx = self.store.begin(self.store.version + 1, self.now())
-                remember(tx, body.stack, body.back, Rng(int.from_bytes(system_entropy(8), "big")))
+                save_undo_plan(
+                    tx, body.stack, body.back, Rng(int.from_bytes(system_entropy(8), "big"))
+                )
                 self.store.install(tx)
 
     async def _apply_step(self, step: Step) -> Any:
         try:
             return await self.request(self._as_single_request(step))
         except SwarmError as error:
-            error.details |= about(self.store, step)
+            error.details |= error_details(self.store, step)
             raise
 
     def _as_single_request(self, step: Step) -> Step:
@@ -339,7 +341,7 @@ class DockerMember(StoreBackend):
         start immediately, as with ``docker stack deploy``."""
         if isinstance(step, CreateService):
             step = attrs.evolve(step, after=())
-        return with_ids(self.store, step)
+        return resolve_references(self.store, step)
 
     def _api_call(self, body: Any) -> Call:
         """Return the Engine API call for a request. Raises ``Unimplemented`` for features that

@@ -58,7 +58,7 @@ from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.peers import PeerList
-from pyswarm.runtime.recovery import Resuming, check_not_backup
+from pyswarm.runtime.recovery import RestartOptions, check_not_backup
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
@@ -89,7 +89,7 @@ class ReplicaStartup:
         self,
         settings: Settings,
         swarm: Swarm,
-        open_options: Resuming,
+        open_options: RestartOptions,
         peers: str | Sequence[str],
         secret: str | Sequence[str],
         managers: int | None,
@@ -174,7 +174,7 @@ class ReplicaStartup:
         state_dir, open_options = self.settings.state, self._open_options
         check_not_backup(state_dir)
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
-            open_options = Resuming()  # the key would lock a new directory
+            open_options = RestartOptions()  # the key would lock a new directory
         disk, recovered = await bootstrap.reopen_disk(state_dir, open_options)
         record = None if recovered.is_init_unfinished else recovered.record
         if record is not None:

@@ -25,7 +25,7 @@ from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription
 from pyswarm.node import FromExecutor
 from pyswarm.runtime import callers
-from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, PreparedNode, Settings, described
+from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, PreparedNode, Settings, describe_node
 from pyswarm.runtime.commit_hint import restore_commit_hint, save_commit_hints
 from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.node import RunningNode, run_node
@@ -94,7 +94,7 @@ async def _run_member(settings: Settings, prepare: Prepare) -> AsyncIterator[Mem
             trio.open_nursery() as nursery,
         ):
             start_certificates(prepared.network, node, prepared.disk, nursery)
-            describe = partial(described, settings, prepared.executor)
+            describe = partial(describe_node, settings, prepared.executor)
             nursery.start_soon(
                 refresh_description, node, describe, SelfCheck(node, prepared.executor)
             )

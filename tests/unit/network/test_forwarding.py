@@ -115,7 +115,7 @@ def test_proxy_protocol_header_is_encoded(client: str, server: str, tail: str) -
 def test_all_ports_avoid_every_task_of_a_node_that_did_not_answer() -> None:
     near, shared = Target("near", "n2", "n2:2377", 80), {}
     first, second = (Balancer((*TARGETS, near), resting_nodes=shared) for _ in range(2))
-    first.rest_node("n1", until=10.0)
+    first.cool_down_node("n1", until=10.0)
     assert [one.choose(now=1.0) for one in (first, second) * 3] == [near] * 6
     assert second.choose(without={"near"}, now=1.0) in TARGETS
     assert first.choose(now=11.0) in TARGETS
