@@ -113,7 +113,9 @@ def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.Monkey
 def test_role_missing_from_a_certificate_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who is promoted is not heard as a manager."""
     monkeypatch.setattr(simulation, "CONVERGE_MAX_S", 10.0)
-    monkeypatch.setattr(simulated, "needs_another", lambda node, role, *, is_outdated: False)
+    monkeypatch.setattr(
+        simulated, "needs_new_certificate", lambda node, role, *, is_outdated: False
+    )
     one, _ = simulated_swarm(A_ROTATION, faults=Faults.none())
     assert one.form()
     node = store_of(one).node(one.world.hosts["node-5"].node_id)

@@ -296,12 +296,12 @@ def check_rebuilt_reconcilers(
     either, and no deadline that the live ones would miss. (A live one may wake for an obsolete
     deadline, and do nothing.)
     """
-    running = list(live)
-    deadlines = [one.wake_at() for one in running]
+    originals = list(live)
+    deadlines = [one.wake_at() for one in originals]
     if any(at is not None and at <= now for at in deadlines):
         return []
     tx = store.fork(now)
-    rebuilt = [type(one).rebuild(store, now) for one in running]
+    rebuilt = [type(one).rebuild(store, now) for one in originals]
     Reconcilers((one, rng.child(type(one).__name__)) for one in rebuilt).run(tx, now)
     found = [
         Violation(
@@ -314,7 +314,7 @@ def check_rebuilt_reconcilers(
         if rebuilt_at is not None and (at is None or rebuilt_at < at) and not found:
             name = type(one).__name__
             found.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
-    return found or _check_leaks(running, rebuilt)
+    return found or _check_leaks(originals, rebuilt)
 
 
 def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:
