@@ -500,7 +500,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
         """
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
-        block = sdk.locks.held(self, name, seconds, timeout, limit=limit)
+        block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
         return Startable("Lease", block, self._backend.loop, if_closed=sdk.Lease._lost_error)
 
     @checks_keywords
@@ -689,9 +689,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
         ``stale``, no leader is needed."""
         require(self._backend, "objects")
-        return sorted(
-            {one.spec.kind for one in await sdk.ObjectRequests(self._backend)._list_all(stale)}
-        )
+        resources = await sdk.ObjectRequests(self._backend)._list_all(stale)
+        return sorted({resource.spec.kind for resource in resources})
 
     @reads
     async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[sdk.Task, str]:

@@ -357,10 +357,10 @@ class _Forwarder(ModuleType):
             return [name for name in dir(self) if not name.startswith("_")]
         is_renamed = f"{self.__name__}.{name}".removeprefix("pyswarm.") in NAMES
         if not is_renamed and name != "__path__" and hasattr(current, name):
-            found = getattr(current, name)
+            attribute = getattr(current, name)
             # A submodule is reached through its old path, which knows its old names.
-            if not isinstance(found, ModuleType) or _spec_of(f"{self.__name__}.{name}") is None:
-                return found
+            if not isinstance(attribute, ModuleType) or _spec_of(f"{self.__name__}.{name}") is None:
+                return attribute
         return released_names(self.__name__)(name)
 
     def __setattr__(self, name: str, value: object) -> None:

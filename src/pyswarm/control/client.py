@@ -28,7 +28,7 @@ from pyswarm.control.frames import (
 from pyswarm.errors import InvalidArgument, Outcome, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import boot_time
-from pyswarm.ioutil.outcomes import doubted
+from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
 from pyswarm.model.limits import invalid_string
@@ -74,7 +74,7 @@ class Connection:
         if repeats_calls:
             self._greeting.append(secrets.token_hex(16))  # the daemon derives request ids from it
         self.established: trio.Event = trio.Event()
-        self.about: list[Any] | None = None
+        self.node_info: list[Any] | None = None
         """The node as the server last described it; None outside a swarm."""
         self.peer_format: int = FORMAT
         self.leaderless_pulses: int = 0
@@ -144,7 +144,8 @@ class Connection:
             # An older daemon neither records a call's requests nor recognizes a repetition.
             is_repeated = pending.is_write and len(pending.formats) > 1
             error = decode_error(content[0])
-            raise doubted(error) if is_repeated and min(pending.formats) < CALLS_FORMAT else error
+            is_uncertain = is_repeated and min(pending.formats) < CALLS_FORMAT
+            raise uncertain_refusal(error) if is_uncertain else error
         return content
 
     def send_notice(self, op: Op, number: int) -> None:
@@ -227,7 +228,9 @@ class Connection:
     def has_deferred_errors(self) -> bool:
         """Whether calls have failed because the server has no leader. Their callers keep waiting,
         so that the calls can be repeated on the next socket."""
-        return any(one.answer and not one.answered.is_set() for one in self._pending.values())
+        return any(
+            pending.answer and not pending.answered.is_set() for pending in self._pending.values()
+        )
 
     def deliver_deferred_errors(self) -> None:
         """Raise the deferred errors to their callers, because there is no better server."""
@@ -243,7 +246,7 @@ class Connection:
     def _handle_frame(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
-            self.about = content[2]
+            self.node_info = content[2]
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
         elif (pending := self._pending.get(number)) is not None:
@@ -258,7 +261,11 @@ class Connection:
         if not self._repeats_calls or not self.established.is_set():
             return []
         now = boot_time()
-        sent = [(number, one.sent_at) for number, one in self._pending.items() if one.is_write]
+        sent = [
+            (number, pending.sent_at)
+            for number, pending in self._pending.items()
+            if pending.is_write
+        ]
         return [[(number, now - at) for number, at in sent if at is not None]]
 
     async def _handshake(self, frames: Frames) -> None:
@@ -276,7 +283,7 @@ class Connection:
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
                 hint="use the same version of pyswarm as the daemon",
             )
-        self.about = handshake[2]
+        self.node_info = handshake[2]
         self.peer_format = peer_format(handshake[3:])
 
 

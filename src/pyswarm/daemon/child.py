@@ -33,7 +33,7 @@ from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended, run_under_trio, trio_loop
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.sdk.backends.child.description import NodeLaunch, unpack
 from pyswarm.sdk.backends.child.methods import OUTPUT, SOCKET, ProcessMethods, Updates
@@ -110,7 +110,7 @@ class NodeProcess:
         serve = partial(self._serve, ControlServer(self, self._make_cluster, methods))
         with ExitStack() as stack:
             for name in (meeting.LOCK, OUTPUT):
-                stack.enter_context(private(self._directory / name))
+                stack.enter_context(hide_from_tasks(self._directory / name))
             path = stack.enter_context(meeting.socket_path(self._directory))
             address = ListenAddress(path=os.path.join(os.path.dirname(path), SOCKET))
             async with (

@@ -130,10 +130,10 @@ class Host:
         member = self._runner.member if self._runner is not None else None
         if member is None:
             host, _, _ = self._addresses.node.rpartition(":")
-            shown = host if self._state is not HostState.INACTIVE else ""
+            shown_host = host if self._state is not HostState.INACTIVE else ""
             error = "" if self._error is None else str(self._error)
             return attrs.evolve(
-                self._removed, state=self._state, node_addr=shown.strip("[]"), error=error
+                self._removed, state=self._state, node_addr=shown_host.strip("[]"), error=error
             )
         expired = _has_expired(member)
         host = member.addr.rpartition(":")[0] or member.addr
@@ -218,22 +218,24 @@ class Host:
         With ``force_new_cluster``, a manager that lost its quorum restarts the swarm alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists`` (the address is taken).
         """
-        wish = _normalize(wish)
+        request = _normalize(wish)
         async with self._command_lock:
-            if wish.force_new_cluster and self._state is not HostState.INACTIVE:
-                return await self._force_new_cluster(wish)
+            if request.force_new_cluster and self._state is not HostState.INACTIVE:
+                return await self._force_new_cluster(request)
             self._check_not_in_swarm()
-            found = self._checked_addresses(wish)
+            node_addresses = self._checked_addresses(request)
             swarm = sdk.new_swarm(
-                default_addr_pools=wish.default_addr_pools,
-                subnet_size=wish.subnet_size,
-                spec=wish.spec,
-                data_path_port=_checked_port(wish.data_path_port),
+                default_addr_pools=request.default_addr_pools,
+                subnet_size=request.subnet_size,
+                spec=request.spec,
+                data_path_port=_checked_port(request.data_path_port),
             )
-            settings = self._settings(found, wish.availability)
-            self._address_file.save(found)
+            settings = self._settings(node_addresses, request.availability)
+            self._address_file.save(node_addresses)
             try:
-                member = await self._start_node(settings, sdk.init_swarm(settings, swarm), found)
+                member = await self._start_node(
+                    settings, sdk.init_swarm(settings, swarm), node_addresses
+                )
                 await sdk.until_ready(member)
             except SwarmError:
                 await self._forget()
@@ -246,20 +248,22 @@ class Host:
         Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
         if no manager answers in time.
         """
-        wish = _normalize(wish)
+        request = _normalize(wish)
         async with self._command_lock:
             self._check_not_in_swarm()
-            found = self._checked_addresses(wish)
-            remotes = _checked_remote_addrs(wish.remote_addrs)
-            if not wish.token:
+            node_addresses = self._checked_addresses(request)
+            remotes = _checked_remote_addrs(request.remote_addrs)
+            if not request.token:
                 raise InvalidArgument("A valid join token is necessary to join this cluster")
-            token = sdk.checked_token(wish.token)
-            settings = self._settings(found, wish.availability)
-            self._address_file.save(found)
+            token = sdk.checked_token(request.token)
+            settings = self._settings(node_addresses, request.availability)
+            self._address_file.save(node_addresses)
             joining = with_retries(sdk.join(settings, remotes, token))
             with trio.move_on_after(JOIN_WAIT_S) as waiting:
                 try:
-                    member = await self._start_node(settings, joining, found, HostState.PENDING)
+                    member = await self._start_node(
+                        settings, joining, node_addresses, HostState.PENDING
+                    )
                     await sdk.until_joined(member)
                 except SwarmError:
                     await self._forget()
@@ -286,7 +290,7 @@ class Host:
 
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm and delete its state from this host. Raises ``NotInSwarm`` and, without
-        ``force``, ``LeaveRefused`` with the numbers.
+        ``force``, ``LeaveRefused`` with the manager counts.
         """
         async with self._command_lock:
             if self._state is HostState.INACTIVE:
@@ -349,13 +353,13 @@ class Host:
         self,
         settings: sdk.Settings,
         prepare: sdk.Prepare,
-        found: SavedAddresses,
+        node_addresses: SavedAddresses,
         state: HostState = HostState.ACTIVE,
     ) -> sdk.Member:
         """Start a node in the background. Raises the error of its preparation."""
 
         def on_start(member: sdk.Member) -> None:
-            self._addresses = _with_bound_port(found, member)
+            self._addresses = _with_bound_port(node_addresses, member)
             self._address_file.save(self._addresses)
             self._log("node.began", node_id=member.node_id, addr=member.addr)
 
@@ -364,7 +368,7 @@ class Host:
         self._removed = HostStatus()
         self._set_state(state)
         self._knows_swarm = state is HostState.ACTIVE
-        self._addresses = found
+        self._addresses = node_addresses
         self._nursery.start_soon(self._runner.run)
         return await self._runner.wait_started()
 
@@ -375,23 +379,29 @@ class Host:
         committed, perhaps not even its swarm.
         """
         member = self._manager()
-        found = self._checked_addresses(request)
+        node_addresses = self._checked_addresses(request)
         validate_swarm_spec(request.spec)
         if request.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
-            found = attrs.evolve(found, listen=self._addresses.listen)
-            found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
-        settings = self._settings(found, request.availability)
-        before, runner = self._addresses, self._runner
+            node_addresses = attrs.evolve(node_addresses, listen=self._addresses.listen)
+            node_addresses = attrs.evolve(
+                node_addresses, advertise=node_addresses.advertise or self._addresses.advertise
+            )
+        settings = self._settings(node_addresses, request.availability)
+        previous_addresses, runner = self._addresses, self._runner
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
             await runner.end()
             how = RestartOptions(member.directory.unlock_key, force_new_cluster=True)
             try:
-                member = await self._start_node(settings, sdk.reopen(settings, how), found)
+                member = await self._start_node(settings, sdk.reopen(settings, how), node_addresses)
             except SwarmError:
-                again = self._settings(before)
-                as_before = RestartOptions(how.unlock_key)
-                await self._start_node(again, sdk.reopen(again, as_before), before)
+                previous_settings = self._settings(previous_addresses)
+                previous_options = RestartOptions(how.unlock_key)
+                await self._start_node(
+                    previous_settings,
+                    sdk.reopen(previous_settings, previous_options),
+                    previous_addresses,
+                )
                 raise
         await sdk.until_ready(member)
         await _apply_settings(member, request)
@@ -420,7 +430,7 @@ class Host:
             self._addresses = SavedAddresses()
             self._set_state(HostState.INACTIVE)
 
-    # -- details
+    # -- helpers
 
     def _set_state(self, state: HostState, error: SwarmError | None = None) -> None:
         self._state, self._error = state, error
@@ -462,7 +472,9 @@ class Host:
             listen=request.listen_addr, advertise=advertise, data_path=request.data_path_addr
         )
 
-    def _settings(self, found: SavedAddresses, availability: str = "active") -> sdk.Settings:
+    def _settings(
+        self, node_addresses: SavedAddresses, availability: str = "active"
+    ) -> sdk.Settings:
         config = self.config
         has_sockets = isinstance(config.network, TlsNetwork)
         return sdk.settings(
@@ -470,9 +482,9 @@ class Host:
                 "state_dir": config.state_dir,
                 "network": config.network,
                 "make_executor": config.executor,
-                "listen_addr": (found.listen or None) if has_sockets else None,
-                "advertise_addr": found.advertise or None,
-                "data_path_addr": found.data_path or None,
+                "listen_addr": (node_addresses.listen or None) if has_sockets else None,
+                "advertise_addr": node_addresses.advertise or None,
+                "data_path_addr": node_addresses.data_path or None,
                 "availability": availability,
                 "name": config.name,
                 "labels": config.labels,
@@ -506,12 +518,12 @@ def _checked_remote_addrs(addrs: tuple[str, ...]) -> tuple[str, ...]:
     return addrs
 
 
-def _with_bound_port(found: SavedAddresses, member: sdk.Member) -> SavedAddresses:
+def _with_bound_port(node_addresses: SavedAddresses, member: sdk.Member) -> SavedAddresses:
     """Return the addresses with the port that was chosen, so that a restart uses it again."""
-    endpoint, listen = member.node.endpoint, found.listen
+    endpoint, listen = member.node.endpoint, node_addresses.listen
     if isinstance(endpoint, TlsEndpoint) and listen and addresses.split(listen).port == 0:
         listen = f"{listen.rpartition(':')[0]}:{endpoint.port}"
-    return attrs.evolve(found, listen=listen, node=member.addr)
+    return attrs.evolve(node_addresses, listen=listen, node=member.addr)
 
 
 def _has_expired(member: sdk.Member) -> bool:
@@ -579,18 +591,18 @@ async def _apply_settings(member: sdk.Member, request: InitSwarm) -> None:
 
 
 def _merge_settings(
-    current: Any, new: Any, default: Any, given: tuple[str, ...], path: str = ""
+    current: Any, new: Any, default: Any, explicit: tuple[str, ...], path: str = ""
 ) -> Any:
-    """Return ``current`` with the fields of ``new``, at any depth, that are named in ``given`` or
-    differ from ``default``."""
+    """Return ``current`` with the fields of ``new``, at any depth, that are named in ``explicit``
+    or differ from ``default``."""
     if not attrs.has(type(default)):
-        return new if new != default or path[1:] in given else current
+        return new if new != default or path[1:] in explicit else current
     changes = {
         name: _merge_settings(
             getattr(current, name),
             getattr(new, name),
             getattr(default, name),
-            given,
+            explicit,
             f"{path}.{name}",
         )
         for name in attrs.fields_dict(type(default))

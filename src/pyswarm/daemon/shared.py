@@ -31,7 +31,7 @@ from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.listener import ListenAddress, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.runtime.bootstrap import PreparedNode
 from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.sdk.backends.remote import RemoteBackend
@@ -122,7 +122,7 @@ class SharedNode:
                     stack.callback(unlock_file, lock_file(self.directory / meeting.LOCK))
             except DirectoryInUse:
                 return None
-            stack.enter_context(private(self.directory / meeting.LOCK))
+            stack.enter_context(hide_from_tasks(self.directory / meeting.LOCK))
             return stack.pop_all()
 
     async def _serve(self, path: str, is_takeover: bool) -> None:

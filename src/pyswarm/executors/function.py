@@ -367,7 +367,7 @@ class CallableExecutor(Recreatable):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    # -- inside
+    # -- helpers
 
     def _running(self) -> Iterator[_Run]:
         return (run for run in self._runs.values() if run.started and not run.ended.is_set())

@@ -26,7 +26,7 @@ import trio
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.machine import Caller
 from pyswarm.model.strings import printable, trimmed
 
@@ -200,7 +200,7 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
                 raise Unavailable(reason) from None
             stack.callback(_close, sock, address.path)
             if address.path:
-                stack.enter_context(private(address.path))
+                stack.enter_context(hide_from_tasks(address.path))
             sockets.append(fork.close_on_fork(sock))
         yield sockets
 

@@ -70,7 +70,7 @@ def with_unknown_outcome(error: E) -> E:
     return error
 
 
-def doubted(refusal: SwarmError) -> SwarmError:
+def uncertain_refusal(refusal: SwarmError) -> SwarmError:
     """Return the error for a refused repetition of an attempt whose outcome is unknown.
 
     Callers take the class of a refusal to mean that nothing happened, so it becomes

@@ -19,7 +19,7 @@ _expected: list[object] = []
 
 
 @contextmanager
-def private(path: str | os.PathLike[str]) -> Iterator[None]:
+def hide_from_tasks(path: str | os.PathLike[str]) -> Iterator[None]:
     """Hide a state directory or a socket from the tasks that start during the block."""
     real = os.path.realpath(path)
     _paths.append(real)

@@ -42,7 +42,7 @@ from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm.ioutil.concurrency import BurstHint, ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
-from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
+from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm.ioutil.temporary import has_temporary_directory
 from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
@@ -312,7 +312,7 @@ class RunningNode:
                     raise
             except SwarmError as error:
                 if is_in_doubt and not (is_sent and self._was_rejected_by_leader(error)):
-                    raise doubted(error)  # noqa: B904  (it sets the cause)
+                    raise uncertain_refusal(error)  # noqa: B904  (it sets the cause)
                 raise
             await self._wait_for_new_term(term, pause * (0.5 + self._rng.random()))
             remaining = max(deadline - self.clock.monotonic(), 0.001)

@@ -22,7 +22,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
-from pyswarm.ioutil.outcomes import MAY_BE_APPLIED, doubted
+from pyswarm.ioutil.outcomes import MAY_BE_APPLIED, uncertain_refusal
 from pyswarm.model.formats import CALLS_FORMAT
 from pyswarm.store import Store
 from pyswarm.store.records import keeps_records
@@ -104,7 +104,7 @@ def repeatable(call_id: str, age: float | None = None) -> Iterator[None]:
     except SwarmError as error:
         if age is None or call.is_final(error):
             raise
-        raise doubted(error)  # noqa: B904  (it sets the cause)
+        raise uncertain_refusal(error)  # noqa: B904  (it sets the cause)
     finally:
         call.id = ""  # background tasks that the call started have inherited the context
         _current.reset(token)

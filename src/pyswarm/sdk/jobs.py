@@ -49,7 +49,7 @@ from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, extr
 from pyswarm.runner.packing import unpack
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, StoreBackend, require, with_timeout
-from pyswarm.sdk.locks import RETRY_S, Lease, Locks, held, holding, release, unfenced_locks
+from pyswarm.sdk.locks import RETRY_S, Lease, Locks, hold_lease, hold_lock, release, unfenced_locks
 from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.sdk.operations import ApiObject, local, writes
 from pyswarm.sdk.pinning import pin_image
@@ -155,22 +155,22 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
                 continue
         return await attempt.run()
 
-    def late() -> DeadlineExceeded:
+    def timeout_error() -> DeadlineExceeded:
         suffix = f": {attempt.obstacle}" if attempt.obstacle else ""
         return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{suffix}")
 
     if cluster._jobs.is_closed:
-        raise _not_started()
+        raise _not_started_error()
     with cluster._jobs.tracking():
-        return await with_timeout(run_with_retries, job.timeout, late)
-    raise _abandoned("its cluster was closed")
+        return await with_timeout(run_with_retries, job.timeout, timeout_error)
+    raise _abandoned_error("its cluster was closed")
 
 
-def _not_started() -> Unavailable:
+def _not_started_error() -> Unavailable:
     return Unavailable("the job was not started, because its cluster was closed")
 
 
-def _abandoned(reason: str, details: Mapping[str, object] | None = None) -> LeaseLost:
+def _abandoned_error(reason: str, details: Mapping[str, object] | None = None) -> LeaseLost:
     lost = LeaseLost(
         f"the job was abandoned, because {reason}",
         hint="it may have run in part or in full; check the swarm's status, and run it again "
@@ -202,7 +202,7 @@ class _Attempt:
             return await self._run_stepwise(spec)
         lease, version = started
         with _may_have_run():
-            async with holding(locks, lease, releases_later=True):
+            async with hold_lease(locks, lease, releases_later=True):
                 return await self._wait(name, version)
 
     async def _start(self, locks: Locks, spec: ServiceSpec) -> tuple[Lease, int] | None:
@@ -230,12 +230,12 @@ class _Attempt:
                     return None
                 lease._token = lock.token
                 return lease, lock.version
-        raise _not_started()
+        raise _not_started_error()
 
     async def _run_stepwise(self, spec: ServiceSpec) -> CompletedRun:
         """Run the job with the requests that daemons and managers of earlier releases know."""
         with ExitStack() as stack:
-            async with held(self.cluster, spec.name, LEASE_S, None) as lease:
+            async with hold_lock(self.cluster, spec.name, LEASE_S, None) as lease:
                 owned = lease._cluster_for(lease._id)
                 spec, secrets = _with_files(spec, self.job.files)
                 for name, data in secrets.items():
@@ -259,7 +259,7 @@ def _may_have_run() -> Iterator[None]:
     try:
         yield
     except LeaseLost as error:  # its hint is for callers that have chosen a lock and its ttl
-        raise _abandoned(error.message, error.details) from None
+        raise _abandoned_error(error.message, error.details) from None
     except Unavailable as error:
         with_unknown_outcome(error)
         raise
@@ -311,7 +311,7 @@ async def wait_for_task(
     """Wait until the task of the job that ``version`` created is over, or has an error other than
     ``error``. ``service`` is the job's id or name. Return the task and the name of its node."""
 
-    def look(store: Store) -> tuple[Task, str] | None:
+    def read_task(store: Store) -> tuple[Task, str] | None:
         if store.version < version:
             return None
         if (job := store.by_name("service", service) or store.service(service)) is None:
@@ -322,14 +322,14 @@ async def wait_for_task(
         node = store.node(task.node_id)
         return task, (node.hostname if node else "") or task.node_id
 
-    return await member.wait_until(look)
+    return await member.wait_until(read_task)
 
 
 def _has_finished(task: Task) -> bool:
     return task.state > TaskState.RUNNING or task.desired_state >= TaskState.SHUTDOWN
 
 
-def _lost(node: str, reason: str) -> TaskLost:
+def _task_lost_error(node: str, reason: str) -> TaskLost:
     return TaskLost(
         f"the job was lost on node {node}: {reason}",
         hint="it may have run in part or in full; allow retries if it is safe to run it again",
@@ -339,9 +339,9 @@ def _lost(node: str, reason: str) -> TaskLost:
 
 async def _result(task: TaskHandle, node: str) -> CompletedRun:
     if task.err == NODE_RESTARTED:
-        raise _lost(node, "the node restarted")
+        raise _task_lost_error(node, "the node restarted")
     if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
-        raise _lost(node, "the node is down, or the swarm stopped the task")
+        raise _task_lost_error(node, "the node is down, or the swarm stopped the task")
     if task.state is not TaskState.COMPLETE and not task.exit_code:
         raise FailedPrecondition(f"node {node} could not run the job: {task.err}")
     streams = {"stdout": _Tail(), "stderr": _Tail()}
@@ -350,7 +350,7 @@ async def _result(task: TaskHandle, node: str) -> CompletedRun:
             async for line in lines:
                 streams[line.stream].add(line.data)
     except Unavailable as error:
-        raise _lost(node, "its output could not be read") from error
+        raise _task_lost_error(node, "its output could not be read") from error
     stdout, stderr = streams.values()
     may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _rotation_threshold(task.value)
     return CompletedRun(

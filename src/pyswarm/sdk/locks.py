@@ -74,11 +74,11 @@ class Locks(ApiObject, target="locks"):
         require(self._backend, "locks")
         check_not_worker(self._member, "locks")
 
-        def look(store: Store) -> builtins.list[Lock]:
+        def read_locks(store: Store) -> builtins.list[Lock]:
             matching = (lock for lock in store.all("lock") if name in (None, lock.name))
             return sorted(matching, key=lambda lock: lock.name)
 
-        return await self._member.read(look, stale=stale)
+        return await self._member.read(read_locks, stale=stale)
 
     @writes
     async def release(self, name: str) -> None:
@@ -115,13 +115,13 @@ class Locks(ApiObject, target="locks"):
     async def _wait_granted(self, id: str, version: int) -> int:
         """Wait until the waiter that ``version`` created has a token; return 0 if it expires."""
 
-        def look(store: Store) -> int | None:
+        def read_token(store: Store) -> int | None:
             lock: Lock | None = store.get("lock", id)
             if lock is None:
                 return 0 if store.version >= version else None
             return lock.token or None
 
-        return await self._member.wait_until(look)
+        return await self._member.wait_until(read_token)
 
     def __repr__(self) -> str:
         return "<Locks>"
@@ -279,7 +279,7 @@ def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -
 
 
 @asynccontextmanager
-async def held(
+async def hold_lock(
     cluster: Cluster,
     name: str,
     ttl: float,
@@ -292,7 +292,7 @@ async def held(
     of the release names the exception that ended the block."""
     locks = unfenced_locks(cluster)
     lease = await _acquire(cluster, locks, name, ttl, limit, timeout)
-    async with holding(locks, lease, reports_errors=reports_errors):
+    async with hold_lease(locks, lease, reports_errors=reports_errors):
         yield lease
 
 
@@ -303,14 +303,14 @@ def unfenced_locks(cluster: Cluster) -> Locks:
 
 
 @asynccontextmanager
-async def holding(
+async def hold_lease(
     locks: Locks, lease: Lease, *, reports_errors: bool = False, releases_later: bool = False
 ) -> AsyncIterator[None]:
     """Renew a granted lease during this block, and release it at the end. With ``releases_later``,
     a block that ends normally does not wait for the release."""
     backend, name = locks._backend, lease.name
     block, error, is_complete = trio.CancelScope(), "", False
-    async with _renewing(locks, lease, block) as renewing:
+    async with _keep_renewed(locks, lease, block) as renewing:
         try:
             with plain_errors(), block:
                 yield
@@ -358,7 +358,7 @@ async def _acquire(
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
             lease = Lease(cluster, name, ttl, limit)
             try:
-                if await _queue(locks, lease, wait=wait):
+                if await _join_queue(locks, lease, wait=wait):
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
@@ -372,13 +372,13 @@ async def _acquire(
             else:
                 await leave(lease)
 
-    def late() -> DeadlineExceeded:
+    def timeout_error() -> DeadlineExceeded:
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
 
-    return await with_timeout(acquire_with_retries, timeout if wait else None, late)
+    return await with_timeout(acquire_with_retries, timeout if wait else None, timeout_error)
 
 
-async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
+async def _join_queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
     limit = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons do not know it
     lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **limit)
@@ -387,7 +387,7 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     lease._token = lock.token
     if not lock.is_held:
         waiting = trio.CancelScope()
-        async with _renewing(locks, lease, waiting):
+        async with _keep_renewed(locks, lease, waiting):
             with waiting:
                 lease._token = await locks._wait_granted(lock.id, lock.version)
     return bool(lease.token) and lease.is_held
@@ -438,7 +438,7 @@ async def _retry_release(locks: Locks, lease: Lease, error: str) -> None:
 
 
 @asynccontextmanager
-async def _renewing(
+async def _keep_renewed(
     locks: Locks, lease: Lease, block: trio.CancelScope
 ) -> AsyncIterator[trio.CancelScope]:
     """Renew a lease in the background, and cancel ``block`` if it is lost. Yields the scope that

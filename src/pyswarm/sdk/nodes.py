@@ -263,9 +263,11 @@ class DrainWatcher:
         )
 
     def _reasons(self) -> str:
-        shown = [f"{name} {reason}" for name, reason in self._remaining.items()]
-        more = [f"and {len(shown) - SHOWN_MAX} more"] if len(shown) > SHOWN_MAX else []
-        return "; ".join([*shown[:SHOWN_MAX], *more])
+        descriptions = [f"{name} {reason}" for name, reason in self._remaining.items()]
+        more = (
+            [f"and {len(descriptions) - SHOWN_MAX} more"] if len(descriptions) > SHOWN_MAX else []
+        )
+        return "; ".join([*descriptions[:SHOWN_MAX], *more])
 
 
 def _obstacles(
@@ -279,11 +281,11 @@ def _obstacles(
             waiting.setdefault(service.id, []).extend(
                 filter(core.is_unplaced, core.successors(view, task))
             )
-    found = {}
+    obstacles = {}
     for unplaced in filter(None, waiting.values()):
         if reasons := [
             obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
         ]:
             text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
-            found.update({task.takes_over: text for task in unplaced})
-    return found
+            obstacles.update({task.takes_over: text for task in unplaced})
+    return obstacles

@@ -70,13 +70,21 @@ class ObjectRequests(ApiObject, target="objects"):
         objects = await self._member.read(lambda store: core.objects_of(store, kind), stale=stale)
         if not labels:
             return objects
-        return [one for one in objects if any(core.has_label(one.spec.labels, it) for it in labels)]
+        return [
+            resource
+            for resource in objects
+            if any(core.has_label(resource.spec.labels, label) for label in labels)
+        ]
 
     @reads
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
         objects = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
-        return [one for one in objects if not one.spec.kind.startswith(core.RESERVED_PREFIX)]
+        return [
+            resource
+            for resource in objects
+            if not resource.spec.kind.startswith(core.RESERVED_PREFIX)
+        ]
 
     @writes
     async def _create(

@@ -278,7 +278,7 @@ class Objects(ApiObject, Generic[S]):
         """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
         are alternatives."""
         objects = await self._requests._list(self.kind, _label_filters(label), stale)
-        return [self._wrap(one) for one in objects]
+        return [self._wrap(resource) for resource in objects]
 
     @local_stream
     def watch(
@@ -320,7 +320,7 @@ def _label_filters(label: str | Sequence[str]) -> list[str]:
     if isinstance(label, Mapping):
         return [f"{key}={value}" for key, value in label.items()]
     labels = [*label] if isinstance(label, Iterable) and not isinstance(label, str) else [label]
-    if not all(isinstance(one, str) for one in labels):
+    if not all(isinstance(label, str) for label in labels):
         raise InvalidArgument(
             f"label must be a string or a list of strings, not {shown(label)}",
             hint='write label="key" or label="key=value"',
@@ -376,7 +376,7 @@ class _ChangeSource(Generic[S]):
         if self._name is not None and core.object_name(resource).lower() != self._name:
             return False
         labels = resource.spec.labels
-        return not self._labels or any(core.has_label(labels, one) for one in self._labels)
+        return not self._labels or any(core.has_label(labels, label) for label in self._labels)
 
     def close(self) -> None:
         self._updates.close()

@@ -46,7 +46,7 @@ class SecretHandle(Handle[Secret], target="secret"):
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a secret can change."""
-        await self._change(lambda one: UpdateSecret(one.id, one.version, labels=labels))
+        await self._change(lambda secret: UpdateSecret(secret.id, secret.version, labels=labels))
 
     @writes
     async def remove(self) -> None:
@@ -80,7 +80,7 @@ class ConfigHandle(Handle[Config], target="config"):
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a config can change."""
-        await self._change(lambda one: UpdateConfig_(one.id, one.version, labels=labels))
+        await self._change(lambda config: UpdateConfig_(config.id, config.version, labels=labels))
 
     @writes
     async def remove(self) -> None:

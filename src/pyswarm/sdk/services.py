@@ -229,8 +229,10 @@ class ServiceHandle(Handle[Service], target="service"):
         try:
             (outcome,) = await wait_stable(
                 member,
-                lambda view: None if (found := watcher.check(view)) is None else (found,),
-                lambda found: core.monitor_time_left(found[0], member.now()) if monitored else 0.0,
+                lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
+                lambda outcomes: (
+                    core.monitor_time_left(outcomes[0], member.now()) if monitored else 0.0
+                ),
                 timeout=timeout,
                 timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
             )
@@ -265,10 +267,10 @@ class ServiceHandle(Handle[Service], target="service"):
         """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
         first."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        found = await self._member.read(
+        explanations = await self._member.read(
             lambda s: core.explain_service(s, self._current(s), make, now)
         )
-        return await all_with_last_lines(self._member, found)
+        return await all_with_last_lines(self._member, explanations)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:

@@ -26,7 +26,7 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.sdk.callbacks import Callback
-from pyswarm.sdk.locks import Lease, held
+from pyswarm.sdk.locks import Lease, hold_lock
 from pyswarm.sdk.operations import ApiObject
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Singleton(ApiObject):
         while True:
             self._lease, began = None, 0.0
             try:
-                block = held(self._cluster, self.name, self._ttl, None, reports_errors=True)
+                block = hold_lock(self._cluster, self.name, self._ttl, None, reports_errors=True)
                 async with block as self._lease:
                     began, obstacle = trio.current_time(), ""
                     self._log("singleton.started", "info", token=self._lease.token)

@@ -89,8 +89,10 @@ class TaskHandle(Handle[Task], target="task"):
     async def explain(self) -> core.Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        found = await self._member.read(lambda s: core.explain_task(s, self._current(s), make, now))
-        return await with_last_lines(self._member, found)
+        explanation = await self._member.read(
+            lambda s: core.explain_task(s, self._current(s), make, now)
+        )
+        return await with_last_lines(self._member, explanation)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
@@ -124,8 +126,8 @@ class Tasks(Collection[TaskHandle], target="tasks"):
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> builtins.list[TaskHandle]:
         """Return the tasks that run and should run."""
-        found = await self._list(filters, stale)
-        return [task for task in found if task.is_running]
+        tasks = await self._list(filters, stale)
+        return [task for task in tasks if task.is_running]
 
     @reads
     async def list(

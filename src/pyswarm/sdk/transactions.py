@@ -89,8 +89,10 @@ class ClusterTransaction(ApiObject):
     def _fenced_backend(self) -> Backend:
         """Return the backend for the commit, with the fences of every handle that it changes."""
         own_scope = self._backend.scope or requests.RequestScope()
-        scopes = [one.scope for one in self._handle_backends if one.scope is not None]
-        fences = tuple(dict.fromkeys(one for scope in (own_scope, *scopes) for one in scope.fences))
+        scopes = [backend.scope for backend in self._handle_backends if backend.scope is not None]
+        fences = tuple(
+            dict.fromkeys(fence for scope in (own_scope, *scopes) for fence in scope.fences)
+        )
         if fences == own_scope.fences:
             return self._backend
         return self._backend.scoped(attrs.evolve(own_scope, fences=fences))

@@ -26,7 +26,7 @@ import trio
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import checked_path
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import DirectoryInUse, disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, remove_file
@@ -103,7 +103,7 @@ class FileDirectory:
         self._log: FileStorage | None = None
         self._state = StateFile(path / "state", ring, self.disk, files=files)
         self._hidden = ExitStack()
-        self._hidden.enter_context(private(path))
+        self._hidden.enter_context(hide_from_tasks(path))
 
     @classmethod
     def open(

@@ -201,7 +201,7 @@ async def hears(client: Any, version: str) -> bool:
     return False
 
 
-class Asked(CallableExecutor):
+class CountingExecutor(CallableExecutor):
     """Counts how often it is asked where a task listens."""
 
     times = 0
@@ -213,7 +213,7 @@ class Asked(CallableExecutor):
 
 async def test_concurrent_clients_share_task_address_lookups() -> None:
     [port] = free_ports(1, HOSTS[0])
-    executor = Asked({"web": web})
+    executor = CountingExecutor({"web": web})
     async with Cluster.init(**options(HOSTS[0], executor=executor)) as cluster:
         await cluster.services.create("web", image="web", ports=[f"{port}:80"], env={"V": "1"})
         heard: list[str] = []

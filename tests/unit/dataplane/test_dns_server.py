@@ -52,8 +52,8 @@ def sockets() -> list[socket.socket]:
 
 
 @attrs.define
-class Others:
-    """The servers of the host: what they say is up to each test."""
+class FakeForwarder:
+    """Stands in for the host's DNS servers. Each test decides what they answer."""
 
     reply: Callable[[DNSRecord], DNSRecord | None]
     asked: list[tuple[str, str]] = attrs.field(factory=list)
@@ -108,7 +108,7 @@ def failing(question: DNSRecord) -> DNSRecord:
 
 @asynccontextmanager
 async def served(
-    *others: Others, known: Names | None = None, asker: Asker = BACK
+    *others: FakeForwarder, known: Names | None = None, asker: Asker = BACK
 ) -> AsyncIterator[tuple[str, int]]:
     """A server's address."""
     async with trio.open_nursery() as nursery:
@@ -150,7 +150,7 @@ def said(answer: DNSRecord) -> list[str]:
 
 @pytest.mark.parametrize("tcp", [False, True])
 async def test_swarm_names_are_answered_locally(tcp: bool) -> None:
-    others = Others(elsewhere)
+    others = FakeForwarder(elsewhere)
     async with served(others) as at:
         assert said(await ask(at, "db", tcp=tcp)) == ["10.0.9.9"]
         assert said(await ask(at, "tasks.web", tcp=tcp)) != []
@@ -205,7 +205,7 @@ async def test_an_answer_that_is_too_large_is_asked_for_again_by_tcp() -> None:
 
 
 async def test_truncated_upstream_answers_are_forwarded() -> None:
-    others = Others(partial(elsewhere, count=100))
+    others = FakeForwarder(partial(elsewhere, count=100))
     async with served(others) as at:
         assert (await ask(at, "large.example")).header.tc == 1
         assert len(said(await ask(at, "large.example", tcp=True))) == 100
@@ -217,7 +217,7 @@ async def test_next_upstream_server_is_tried_after_a_failure(
     first: Callable[[DNSRecord], DNSRecord | None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forwarder, "NEXT_SERVER_S", 0.05)
-    async with served(Others(first), Others(elsewhere)) as at:
+    async with served(FakeForwarder(first), FakeForwarder(elsewhere)) as at:
         assert said(await ask(at, "example.com")) == ["192.0.2.0"]
 
 
@@ -227,9 +227,9 @@ async def test_upstream_failures_and_missing_names_return_error_codes() -> None:
         answer.header.rcode = RCODE.NXDOMAIN
         return answer
 
-    async with served(Others(failing)) as at:
+    async with served(FakeForwarder(failing)) as at:
         assert (await ask(at, "example.com")).header.rcode == RCODE.SERVFAIL
-    async with served(Others(nothing)) as at:
+    async with served(FakeForwarder(nothing)) as at:
         assert (await ask(at, "nobody.example")).header.rcode == RCODE.NXDOMAIN
     async with served() as at:  # nobody listens there
         assert (await ask(at, "example.com")).header.rcode == RCODE.SERVFAIL
@@ -297,7 +297,7 @@ def test_resolv_conf_is_read_as_the_c_library_does() -> None:
 async def test_internal_networks_resolve_no_outside_names(
     networks: tuple[str, ...], tcp: bool
 ) -> None:
-    known, others = names(), Others(elsewhere)
+    known, others = names(), FakeForwarder(elsewhere)
     spec = NetworkSpec(name="vault", internal=True)
     vault = Network("vault", spec, ipam=(IPAMConfig("10.1.0.0/24"),))
     safe = NetworkService("safe", "safe", "10.1.0.2")

@@ -21,8 +21,8 @@ from pyswarm.network import NetworksView
 from pyswarm.network.overlay import Segment
 
 
-class Plugs:
-    """Instead of the kernel's side: the namespaces that have interfaces."""
+class FakeKernel:
+    """Stands in for the kernel, and records the namespaces that have interfaces."""
 
     def __init__(self) -> None:
         self.inside: list[int] = []
@@ -54,12 +54,12 @@ class Plugs:
 async def test_recreated_namespace_gets_the_interfaces(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kernel = Plugs()
+    kernel = FakeKernel()
     agent: Any = None  # nothing is asked of it here
     networks = TaskNetworks(agent, NetworksView(), lambda *_: None)
     networks.is_on = True
 
-    async def opened() -> Plugs:
+    async def opened() -> FakeKernel:
         await trio.lowlevel.checkpoint()
         return kernel
 
@@ -82,7 +82,7 @@ async def test_recreated_namespace_gets_the_interfaces(
 async def test_a_task_waits_for_a_network_that_has_just_left_and_comes_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kernel = Plugs()
+    kernel = FakeKernel()
     agent: Any = SimpleNamespace(node_id="n1", networks=())
     networks = TaskNetworks(agent, NetworksView(), lambda *_: None)
     networks.is_on = True
@@ -112,7 +112,7 @@ async def test_a_task_waits_for_a_network_that_has_just_left_and_comes_back(
 async def test_a_network_that_comes_back_after_a_failure_is_made_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    class Failing(Plugs):
+    class Failing(FakeKernel):
         """The kernel takes the network down, and refuses what comes next."""
 
         def apply(self, gone: Any, new: Any) -> None:
@@ -149,10 +149,10 @@ async def test_a_first_task_and_a_first_network_share_one_fabric(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A task that only publishes a port waits for no network, so both arrive at once."""
-    opened: list[Plugs] = []
+    opened: list[FakeKernel] = []
 
-    def open_kernel(*_: Any) -> Plugs:
-        opened.append(Plugs())
+    def open_kernel(*_: Any) -> FakeKernel:
+        opened.append(FakeKernel())
         return opened[-1]
 
     monkeypatch.setattr("pyswarm.dataplane.overlay.task_networks._open", open_kernel)

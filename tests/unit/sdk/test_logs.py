@@ -27,7 +27,7 @@ JSON = {"content-type": "application/json"}
 NOBODY = Unavailable("the node does not answer")
 
 
-class Desk:
+class FakeLogBroker:
     """Each task wrote its id, on a node that answers or not."""
 
     def __init__(self, broken: Mapping[str, SwarmError]) -> None:
@@ -47,7 +47,7 @@ def task(id: str, node: str, state: TaskState = TaskState.RUNNING, driver: str =
 
 
 async def read(
-    desk: Desk, tasks: Iterable[Task], task_id: str = "", **options: Any
+    broker: FakeLogBroker, tasks: Iterable[Task], task_id: str = "", **options: Any
 ) -> tuple[list[str], SwarmError | None]:
     """The lines, and the error at the end."""
     store = Store()
@@ -73,7 +73,7 @@ async def read(
     async with trio.open_nursery() as nursery:
         loop = SimpleNamespace(run=run, soon=lambda function: function())
         member: Any = SimpleNamespace(
-            log_broker=desk, nursery=nursery, loop=loop, check_alive=lambda: None
+            log_broker=broker, nursery=nursery, loop=loop, check_alive=lambda: None
         )
         vars(member).update(store=store, barrier=done, wait_changed=done, now=lambda: 9.0)
         query: LogOptions = {**options}  # type: ignore[typeddict-item]
@@ -88,39 +88,39 @@ async def read(
 
 
 async def test_logs_of_unavailable_nodes_are_reported_missing_at_the_end() -> None:
-    desk = Desk({"mute": NOBODY})
+    broker = FakeLogBroker({"mute": NOBODY})
     where = {"a": "up", "b": "down", "c": "mute", "d": "gone", "e": "down"}
-    lines, error = await read(desk, [task(id, node) for id, node in where.items()])
+    lines, error = await read(broker, [task(id, node) for id, node in where.items()])
     assert lines == ["a"]
     assert isinstance(error, Unavailable)
     reasons = [f"node {id} is not available" for id in ("down", "gone", "mute")]
     assert sorted(error.details["reasons"]) == reasons, "each node once"
     assert error.message == INCOMPLETE + ", ".join(error.details["reasons"])
-    assert sorted(desk.asked) == ["a", "c"], "nobody asks a node that is down"
+    assert sorted(broker.asked) == ["a", "c"], "nobody asks a node that is down"
 
 
 async def test_missing_logs_of_a_single_task_are_explained() -> None:
-    lines, error = await read(Desk({}), [task("a", "down")], "a")
+    lines, error = await read(FakeLogBroker({}), [task("a", "down")], "a")
     assert (lines, str(error)) == ([], INCOMPLETE + "node down is not available")
-    lines, error = await read(Desk({}), [task("a", "", TaskState.PENDING)], "a")
+    lines, error = await read(FakeLogBroker({}), [task("a", "", TaskState.PENDING)], "a")
     assert (lines, str(error)) == ([], INCOMPLETE + "task a has not been scheduled")
-    lines, error = await read(Desk({}), [task("a", "", TaskState.PENDING)])
+    lines, error = await read(FakeLogBroker({}), [task("a", "", TaskState.PENDING)])
     assert (lines, error) == ([], None), "a service's has written nothing yet"
 
 
 async def test_unreadable_log_driver_is_reported() -> None:
     text = "configured logging driver does not support reading"
-    lines, error = await read(Desk({}), [task("a", "up"), task("b", "up", driver="none")])
+    lines, error = await read(FakeLogBroker({}), [task("a", "up"), task("b", "up", driver="none")])
     assert (lines, str(error)) == (["a"], f"{INCOMPLETE}task b: {text}")
-    lines, error = await read(Desk({}), [task("b", "up", driver="none")], "b")
+    lines, error = await read(FakeLogBroker({}), [task("b", "up", driver="none")], "b")
     assert isinstance(error, Unimplemented)
     assert (lines, error.message) == ([], text)
 
 
 async def test_following_a_service_returns_the_available_lines() -> None:
     tasks = [task("a", "up"), task("b", "down"), task("c", "up", driver="none")]
-    assert await read(Desk({}), tasks, follow=True) == (["a"], None)
-    _, error = await read(Desk({}), [task("b", "down")], "b", follow=True)
+    assert await read(FakeLogBroker({}), tasks, follow=True) == (["a"], None)
+    _, error = await read(FakeLogBroker({}), [task("b", "down")], "b", follow=True)
     assert isinstance(error, Unavailable), "of one task that is all"
 
 

@@ -73,7 +73,7 @@ class TcpProxy(Proxy):
             relay.close()
 
     def _keep_only(self, task_ids: set[str]) -> None:
-        self.places = {id: place for id, place in self.places.items() if id in task_ids}
+        self.places = {id: address for id, address in self.places.items() if id in task_ids}
 
     # -- the port
 
@@ -163,8 +163,8 @@ class PendingClient:
             proxy.callbacks.ask(
                 target, StreamRequest(target.task_id, target.port), self._on_answered
             )
-        elif (place := proxy.places.get(target.task_id)) is not None:
-            connect(proxy.loop, place, self._on_connected)
+        elif (address := proxy.places.get(target.task_id)) is not None:
+            connect(proxy.loop, address, self._on_connected)
         else:
             proxy.callbacks.locate(StreamRequest(target.task_id, target.port), self._on_located)
 
@@ -175,13 +175,13 @@ class PendingClient:
 
     # -- a task of this node
 
-    def _on_located(self, place: SocketAddress | None) -> None:
+    def _on_located(self, address: SocketAddress | None) -> None:
         assert self.target is not None
-        if place is None:
+        if address is None:
             self._on_refused()
             return
-        self.proxy.places[self.target.task_id] = place
-        connect(self.proxy.loop, place, self._on_connected)
+        self.proxy.places[self.target.task_id] = address
+        connect(self.proxy.loop, address, self._on_connected)
 
     def _on_connected(self, task: socket.socket | None) -> None:
         assert self.target is not None

@@ -141,7 +141,7 @@ class UdpProxy(Proxy):
 
         if self.callbacks.is_here(target):
             self.callbacks.locate(
-                question, lambda place: self._on_located(place, flow, answer, lost)
+                question, lambda address: self._on_located(address, flow, answer, lost)
             )
         else:
             self.callbacks.ask(target, question, answered)
@@ -149,12 +149,14 @@ class UdpProxy(Proxy):
 
     def _on_located(
         self,
-        place: SocketAddress | None,
+        address: SocketAddress | None,
         flow: Flow,
         answer: Callable[[bytes], None],
         lost: Callable[[], None],
     ) -> None:
-        send_and_close = connect_datagrams(self.loop, place, answer) if place is not None else None
+        send_and_close = (
+            connect_datagrams(self.loop, address, answer) if address is not None else None
+        )
         if send_and_close is None:
             lost()
         else:
@@ -175,15 +177,15 @@ class UdpProxy(Proxy):
 
 
 def connect_datagrams(
-    loop: PollLoop, place: SocketAddress, answer: Callable[[bytes], None]
+    loop: PollLoop, address: SocketAddress, answer: Callable[[bytes], None]
 ) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
     """Return functions that send to a task of this host and that end the flow, or None. ``answer``
     receives the task's datagrams.
     """
     try:
-        sock, host = open_socket(loop, place[0], socket.SOCK_DGRAM)
+        sock, host = open_socket(loop, address[0], socket.SOCK_DGRAM)
         sock.setblocking(False)
-        sock.connect((host, place[1]))
+        sock.connect((host, address[1]))
     except OSError:
         return None
 

@@ -176,7 +176,7 @@ class Fabric:
         for index in ports:
             _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
 
-    # -- inside
+    # -- helpers
 
     def _add(self, rule: Rule) -> None:
         """Apply a new rule. A rule whose segment does not exist yet is skipped:

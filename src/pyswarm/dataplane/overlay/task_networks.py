@@ -154,7 +154,7 @@ class TaskNetworks:
 
     def problems(self) -> list[str]:
         """Describe what keeps the tasks of this node from reaching those of other nodes."""
-        found = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
+        problems = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
         for network in self._view.networks.values():
             for id in network.lost & network.nodes.keys():
                 if any(
@@ -163,10 +163,10 @@ class TaskNetworks:
                     if member.node_id == id
                 ):
                     peer = network.nodes[id]
-                    found.append(
+                    problems.append(
                         f"its networks do not reach {peer.host} at UDP port {peer.vxlan_port}"
                     )
-        return found
+        return problems
 
     def wants_host(self, task: Task) -> bool:
         """Return whether the task's service uses the host's network (``--network host``)."""
@@ -246,7 +246,7 @@ class TaskNetworks:
         if known is not None and self._kernel is not None:
             await self._thread.run(self._unplug, self._kernel, known)
 
-    # -- inside
+    # -- helpers
 
     def _touch(self, touched: Sequence[Subject]) -> None:
         """Schedule new rules for subjects that changed in the view, and notify the followers."""
@@ -313,12 +313,12 @@ class TaskNetworks:
     async def _ping_loop(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
-        reach, asked = ReachabilityTracker(), dict[str, str]()
+        reach, pinged = ReachabilityTracker(), dict[str, str]()
         while self.is_on:
             await trio.sleep(PING_INTERVAL_S)
             if (kernel := self._kernel) is None:
                 continue
-            there = kernel.pings.take_replies()
+            replies = kernel.pings.take_replies()
             # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
             nodes = {
                 id: node for id, node in self._view.nodes().items() if not is_loopback(node.host)
@@ -326,10 +326,10 @@ class TaskNetworks:
             nodes.pop(self._agent.node_id, None)
             before = reach.lost
             turn = reach.next_round(
-                nodes, [id for id, address in asked.items() if address in there]
+                nodes, [id for id, address in pinged.items() if address in replies]
             )
-            asked = {id: nodes[id].addresses[0] for id in turn}
-            kernel.pings.send(asked.values())
+            pinged = {id: nodes[id].addresses[0] for id in turn}
+            kernel.pings.send(pinged.values())
             if reach.lost != before:
                 self._observe("networks.reach", "warning", {"lost": sorted(reach.lost)})
                 self._touch(self._view.lose(reach.lost))
@@ -384,8 +384,8 @@ class TaskNetworks:
         return is_here or not attachment.addresses or self._is_ingress(id)
 
     def _is_ingress(self, network_id: str) -> bool:
-        found = [network for network in self._agent.networks if network.id == network_id]
-        return any(network.spec.ingress for network in found)
+        networks = [network for network in self._agent.networks if network.id == network_id]
+        return any(network.spec.ingress for network in networks)
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         """Add the interfaces of a task. Runs in the thread."""

@@ -181,7 +181,7 @@ class NodeNetworks(overlay.TaskNetworks):
         """The networks that the leader has sent to this node."""
         return self._view
 
-    # -- inside
+    # -- helpers
 
     def _is_unknown_network(self, attachment: NetworkAttachment) -> bool:
         id = attachment.network_id

@@ -112,7 +112,7 @@ class Execs:
         if execution is not None:
             execution.resize(rows, columns)
 
-    # -- inside
+    # -- helpers
 
     def _command_executor(self) -> RunsCommands:
         executor = self._executor()

@@ -498,7 +498,7 @@ class ContainerExecutor(Recreatable):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    # -- inside
+    # -- helpers
 
     async def _get(self, task_id: str) -> TaskContainer:
         """Return the task, perhaps from before a restart of this node."""

@@ -506,7 +506,7 @@ class ProcessExecutor(Recreatable):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    # -- inside
+    # -- helpers
 
     def _reach(
         self, task: ProcessTask, process: SupervisedTask, wanted: tuple[int, str]

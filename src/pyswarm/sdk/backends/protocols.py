@@ -411,14 +411,16 @@ def require_node(backend: Backend, feature: Feature) -> NodeBackend:
 async def with_timeout(
     wait: Callable[[], Awaitable[T]],
     timeout: float | None,
-    late: Callable[[], SwarmError] | None = None,
+    timeout_error: Callable[[], SwarmError] | None = None,
 ) -> T:
-    """Run ``await wait()`` for at most ``timeout`` seconds (None: no limit). Raises ``late()``
-    afterwards, and ``InvalidArgument`` for an invalid timeout.
+    """Run ``await wait()`` for at most ``timeout`` seconds (None: no limit). Raises
+    ``timeout_error()`` afterwards, and ``InvalidArgument`` for an invalid timeout.
     """
     if timeout is None:
         return await wait()
     with trio.move_on_after(checked_timeout(timeout)) as scope:
         return await wait()
     assert scope.cancelled_caught
-    raise late() if late is not None else DeadlineExceeded(f"not within {timeout:g} s")
+    if timeout_error is not None:
+        raise timeout_error()
+    raise DeadlineExceeded(f"not within {timeout:g} s")

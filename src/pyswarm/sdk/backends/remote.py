@@ -43,35 +43,35 @@ class RemoteBackend(ForwardingBackend):
     @property
     def is_in_swarm(self) -> bool:
         """Whether the daemon is a node of a swarm."""
-        return self.connection.about is not None
+        return self.connection.node_info is not None
 
     @property
     def node_id(self) -> str:
         """The node's id, "" outside a swarm."""
-        return str(self.connection.about[0]) if self.connection.about is not None else ""
+        return str(self.connection.node_info[0]) if self.connection.node_info is not None else ""
 
     @property
     def addr(self) -> str:
         """The node's address for other nodes."""
-        return str(self.connection.about[1]) if self.connection.about is not None else ""
+        return str(self.connection.node_info[1]) if self.connection.node_info is not None else ""
 
     @property
     def is_manager(self) -> bool:
         """Whether the node was a manager at the last answer."""
-        return self.connection.about is not None and bool(self.connection.about[2])
+        return self.connection.node_info is not None and bool(self.connection.node_info[2])
 
     @property
     def is_leader(self) -> bool:
         """Whether the node was the leader at the last answer."""
-        return self.connection.about is not None and bool(self.connection.about[3])
+        return self.connection.node_info is not None and bool(self.connection.node_info[3])
 
     @property
     def own_node(self) -> Node:
         """The node as the daemon last saw it."""
         return (
             Node("")
-            if self.connection.about is None
-            else cast("Node", self.wire.decode(self.connection.about[4]))
+            if self.connection.node_info is None
+            else cast("Node", self.wire.decode(self.connection.node_info[4]))
         )
 
     @property
@@ -140,8 +140,8 @@ class RemoteBackend(ForwardingBackend):
 
 def forget_leadership(connection: Connection) -> None:
     """Stop reporting the connection's node as the leader, because its process has ended."""
-    if connection.about is not None:
-        connection.about = [*connection.about[:3], False, *connection.about[4:]]
+    if connection.node_info is not None:
+        connection.node_info = [*connection.node_info[:3], False, *connection.node_info[4:]]
 
 
 @asynccontextmanager

@@ -51,8 +51,8 @@ VARYING = ("Created", "Pid", "SystemTime", "time", "timeNano", "NFd", "NGoroutin
 SLEEP = {"Image": IMAGE, "Cmd": ["sleep", "1000"], "StopTimeout": 0}
 
 
-class Side:
-    """One socket, and what it has answered."""
+class RecordingClient:
+    """A client of one socket, which records its answers."""
 
     def __init__(self, address, version):
         self.client = EngineClient(EngineAddress(address))
@@ -287,7 +287,7 @@ def test_responses_match_dockerd_swarm_mode():
         stack.callback(daemon.kill)
         version = real.ask("GET", "/version")["ApiVersion"]
         with ThreadPoolExecutor(2) as threads:
-            sides = [Side(one.address, version) for one in (real, daemon)]
+            sides = [RecordingClient(one.address, version) for one in (real, daemon)]
             theirs, ours = threads.map(play, sides)
     assert len(theirs) > 500
     unexplained = [

@@ -33,8 +33,8 @@ def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
         yield one
 
 
-class Gate:
-    """Stands before a registry, and keeps what asks for the content of images until it opens."""
+class BlockingRegistryProxy:
+    """A proxy of a registry that holds back requests for image content until it is opened."""
 
     def __init__(self, host: str) -> None:
         self.host = host
@@ -63,13 +63,13 @@ class Gate:
 
 
 @asynccontextmanager
-async def gated(directory: Path) -> AsyncIterator[tuple[Gate, str]]:
+async def gated(directory: Path) -> AsyncIterator[tuple[BlockingRegistryProxy, str]]:
     """A registry for ``me``, behind a gate; and an image that is there."""
     (directory / "passwords").write_text(HTPASSWD)
     auth = f"auth: {{htpasswd: {{realm: here, path: {directory / 'passwords'}}}}}\n"
     async with registry(directory, auth) as host, trio.open_nursery() as nursery:
         await push(host, "app", "1", "app", BASIC, layer=busybox())
-        gate = Gate(host)
+        gate = BlockingRegistryProxy(host)
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, gate.serve, listeners)
         yield gate, f"127.0.0.1:{listeners[0].socket.getsockname()[1]}/app:1"

@@ -19,7 +19,7 @@ from pyswarm import Cluster, Daemon
 from pyswarm.agent import task_context
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import isolation, landlock
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.model import Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.states import MountType
@@ -57,7 +57,7 @@ async def seen(python: str, *, mounts_state: bool = False, **options: bool) -> l
             (state / name).write_text("made up", encoding="ascii")
         listener.bind(control)
         listener.listen()
-        with private(state), private(control):
+        with hide_from_tasks(state), hide_from_tasks(control):
             async with ProcessExecutor(state / "tasks", python=python, **options) as executor:
                 spec = TaskSpec(sh("exec sleep 600"))
                 files = {"/run/secrets/a": file("/run/secrets/a", b"made up")}

@@ -23,7 +23,7 @@ from pyswarm.daemon import HostConfig, open_host
 from pyswarm.docker.api.host_operations import HostState, InitSwarm
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context
 from pyswarm.executors.process import executor as process_executor
-from pyswarm.ioutil.private_paths import private
+from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.ioutil.process_table import descendants, is_alive
 from pyswarm.model import ContainerSpec, Mount, SwarmSpec, Task, TaskSpec, TaskState
 from pyswarm.runtime.node_disk import Disk
@@ -86,7 +86,7 @@ async def test_secrets_volumes_and_isolation_survive_a_restore(tmp_path: Path) -
     path = tmp_path / "api.sock"
     container = ContainerSpec("host", command=tuple(SLEEP), mounts=(Mount(target="/data"),))
     show = 'cat "$PYSWARM_SECRETS_DIR/key" "$PYSWARM_MOUNT_1/file"'
-    with private(path):
+    with hide_from_tasks(path):
         with socket.create_server(str(path), family=socket.AF_UNIX):
             async with bench_at(tmp_path / "state") as bench:
                 old = await bench.start(container, files=(SECRET,))

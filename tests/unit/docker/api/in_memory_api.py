@@ -27,10 +27,10 @@ ACTIVE = HostStatus(
 )
 
 
-class Door:
-    """``request`` is one request and its answer, as the runtime drives it.
+class InMemoryApi:
+    """Runs the handlers of the Engine API as the server does, against an in-memory store.
 
-    ``refusal`` is what a node that is not a manager answers to everything of the swarm.
+    ``refusal`` is the error with which a node that is not a manager answers swarm operations.
     """
 
     def __init__(self, desk: Desk | None = None, *, refusal: SwarmError | None = None) -> None:
@@ -38,7 +38,7 @@ class Door:
         self.refusal = refusal
         self.is_manager = isinstance(refusal, Unavailable)  # one that knows no leader
         self.status = ACTIVE
-        self.on = AttachedNetworks()
+        self.attached_networks = AttachedNetworks()
         self.drivers = ("vault",)
         self.rendered = RenderCache()
         self.reachability: dict[str, str] = {}
@@ -59,17 +59,17 @@ class Door:
             request = request_of(method, target, headers, raw)
             handler, params = route(request)
             conversation = handler(request, *params)
-            ask = next(conversation)
+            operation = next(conversation)
             while True:
                 try:
-                    answer = self._answer(ask)
+                    answer = self._answer(operation)
                 except SwarmError as error:
-                    is_own = isinstance(ask, operations.Read) and error is not self.refusal
+                    is_own = isinstance(operation, operations.Read) and error is not self.refusal
                     is_own = is_own or isinstance(error, HostRefusal)
                     relayed = None if is_own else error
-                    ask = conversation.throw(error)
+                    operation = conversation.throw(error)
                 else:
-                    ask = conversation.send(answer)
+                    operation = conversation.send(answer)
         except StopIteration as end:
             assert isinstance(end.value, Response)
             return end.value
@@ -85,22 +85,24 @@ class Door:
     def post(self, target: str, body: Any = None, **headers: str) -> Any:
         return self.get(target, "POST", body, **headers)
 
-    def told(self, method: str, target: str, body: Any = None, version: str = "1.41") -> Any:
-        """Status and message of a refusal."""
+    def status_and_message(
+        self, method: str, target: str, body: Any = None, version: str = "1.41"
+    ) -> Any:
+        """Return the status of the response, and its message if it is an error."""
         answer = self.request(method, f"/v{version}{target}", body)
         message = json.loads(answer.body)["message"] if answer.status >= 400 else ""
         return answer.status, message
 
-    def _answer(self, ask: Any) -> Any:
-        if isinstance(ask, operations.HostOperation):
-            assert ask.verb in ("status", "facts")
-            return self.status if ask.verb == "status" else HostInfo(now=self.desk.now)
-        if isinstance(ask, operations.LocalOperation):
-            return self._local(ask.verb)
-        is_stale = isinstance(ask, operations.Read) and ask.stale
+    def _answer(self, operation: Any) -> Any:
+        if isinstance(operation, operations.HostOperation):
+            assert operation.verb in ("status", "facts")
+            return self.status if operation.verb == "status" else HostInfo(now=self.desk.now)
+        if isinstance(operation, operations.LocalOperation):
+            return self._local(operation.verb)
+        is_stale = isinstance(operation, operations.Read) and operation.stale
         if self.refusal is not None and not (is_stale and self.is_manager):
             raise self.refusal
-        match ask:
+        match operation:
             case operations.Read(query=query):
                 return query(self.desk.store, self.live())
             case operations.Submit(body=body):
@@ -118,15 +120,15 @@ class Door:
                 container = attrs.evolve(spec.task.container, registry_auth=f"sealed {auth}")
                 task = attrs.evolve(spec.task, container=container)
                 return attrs.evolve(spec, task=task), ("a warning",)
-        raise AssertionError(f"not answered: {ask}")
+        raise AssertionError(f"not answered: {operation}")
 
     def _local(self, verb: str) -> Any:
         """What the node itself knows, whatever the managers say."""
         if verb == "networks":
-            return self.on
+            return self.attached_networks
         assert verb == "containers"
         tasks = self.desk.store.tasks_of_node(SELF)
-        return Containers(0.0, tuple([Container(task=one, node_id=SELF) for one in tasks]))
+        return Containers(0.0, tuple([Container(task=task, node_id=SELF) for task in tasks]))
 
     def live(self) -> operations.LiveState:
         return operations.LiveState(

@@ -18,28 +18,28 @@ from pyswarm.docker.api.local import AttachedNetworks
 from pyswarm.errors import Unavailable
 from pyswarm.model import Network, NetworkAttachment, Service, TaskState, replace
 from unit.docker.api import golden_objects as made
-from unit.docker.api.in_memory_api import SELF, Door
+from unit.docker.api.in_memory_api import SELF, InMemoryApi
 from unit.docker.api.test_tasks import task_of
 
 
 @pytest.fixture
-def door() -> Door:
-    door = Door()
-    door.desk.node(SELF, manager=1)
-    door.post("/networks/create", {"Name": "my-network", "Driver": "overlay", "IPAM": {}})
-    return door
+def api() -> InMemoryApi:
+    api = InMemoryApi()
+    api.desk.node(SELF, manager=1)
+    api.post("/networks/create", {"Name": "my-network", "Driver": "overlay", "IPAM": {}})
+    return api
 
 
-def names(door: Door, **filters: list[str]) -> list[str]:
+def names(api: InMemoryApi, **filters: list[str]) -> list[str]:
     query = f"?filters={json.dumps(filters)}" if filters else ""
-    return sorted(one["Name"] for one in door.get(f"/networks{query}"))
+    return sorted(one["Name"] for one in api.get(f"/networks{query}"))
 
 
 LOCAL = ["bridge", "docker_gwbridge", "host", "none"]
 
 
-def test_all_networks_are_listed(door: Door) -> None:
-    assert names(door) == sorted([*LOCAL, "ingress", "my-network"])
+def test_all_networks_are_listed(api: InMemoryApi) -> None:
+    assert names(api) == sorted([*LOCAL, "ingress", "my-network"])
 
 
 @pytest.mark.parametrize(
@@ -54,13 +54,13 @@ def test_all_networks_are_listed(door: Door) -> None:
         ({"label": ["x"]}, []),
     ],
 )
-def test_network_list_applies_filters(door: Door, filters: Any, expected: list[str]) -> None:
-    assert names(door, **filters) == expected
+def test_network_list_applies_filters(api: InMemoryApi, filters: Any, expected: list[str]) -> None:
+    assert names(api, **filters) == expected
 
 
-def test_local_networks_look_as_recorded(door: Door) -> None:
+def test_local_networks_look_as_recorded(api: InMemoryApi) -> None:
     recorded = {one["Name"]: one for one in made.recorded("networks_leader")}
-    for shown in door.get("/networks"):
+    for shown in api.get("/networks"):
         if shown["Name"] not in ("host", "none"):
             continue
         wanted = dict(recorded[shown["Name"]], Id=shown["Id"], Created=shown["Created"])
@@ -68,34 +68,34 @@ def test_local_networks_look_as_recorded(door: Door) -> None:
         assert len(shown["Id"]) == 64
 
 
-def test_enable_ipv4_is_shown_only_to_newer_clients(door: Door) -> None:
-    answer = door.request("GET", "/v1.48/networks/my-network")
+def test_enable_ipv4_is_shown_only_to_newer_clients(api: InMemoryApi) -> None:
+    answer = api.request("GET", "/v1.48/networks/my-network")
     assert json.loads(answer.body)["EnableIPv4"] is True
-    assert "EnableIPv4" not in door.get("/networks/my-network")
+    assert "EnableIPv4" not in api.get("/networks/my-network")
 
 
-def test_network_unused_on_this_node_lists_no_containers(door: Door) -> None:
-    shown = door.get("/networks/my-network?verbose=true")
+def test_network_unused_on_this_node_lists_no_containers(api: InMemoryApi) -> None:
+    shown = api.get("/networks/my-network?verbose=true")
     recorded = made.recorded("network_my-network_verbose")
     assert list(shown) == list(recorded)
     assert shown["Containers"] is None and shown["Labels"] is None
 
 
-def test_network_members_are_shown_as_recorded(door: Door) -> None:
+def test_network_members_are_shown_as_recorded(api: InMemoryApi) -> None:
     recorded = made.recorded("network_my-network_with_tasks")
-    network = door.get("/networks/my-network")["Id"]
+    network = api.get("/networks/my-network")["Id"]
     spec = {"Name": "full3", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
-    id = door.post("/services/create", spec)["ID"]
-    service = door.desk.store.service(id)
+    id = api.post("/services/create", spec)["ID"]
+    service = api.desk.store.service(id)
     assert isinstance(service, Service)
     on = {"state": TaskState.RUNNING, "slot": 1, "node_id": SELF, "container_id": "c" * 64}
     attached = (NetworkAttachment(network, ("10.0.1.4/24",)),)
-    task = door.desk.put(task_of(service, "t1", networks=attached, **on))
-    node = door.desk.store.node(SELF)
+    task = api.desk.put(task_of(service, "t1", networks=attached, **on))
+    node = api.desk.store.node(SELF)
     assert node is not None
     lb = (NetworkAttachment(network, ("10.0.1.5/24",)),)
-    door.desk.put(replace(node, attachments=lb, addr="10.99.0.18:2377"))
-    shown = door.get("/networks/my-network?verbose=true")
+    api.desk.put(replace(node, attachments=lb, addr="10.99.0.18:2377"))
+    shown = api.get("/networks/my-network?verbose=true")
     assert list(shown) == list(recorded)
     assert shown["Peers"][0]["IP"] == recorded["Peers"][0]["IP"]
     assert list(shown["Containers"]) == ["c" * 64, "lb-my-network"]
@@ -106,13 +106,13 @@ def test_network_members_are_shown_as_recorded(door: Door) -> None:
     assert list(shown["Services"]) == ["full3"]
     assert list(shown["Services"]["full3"]) == list(recorded["Services"]["full3"])
     assert shown["Services"]["full3"]["VIP"] == "", "clients decode it as an address"
-    assert "Services" not in door.get("/networks/my-network")
+    assert "Services" not in api.get("/networks/my-network")
 
 
-def test_driver_options_include_the_allocated_vxlan_id(door: Door) -> None:
+def test_driver_options_include_the_allocated_vxlan_id(api: InMemoryApi) -> None:
     body = {"Name": "safe", "Driver": "overlay", "Options": {"encrypted": ""}, "Labels": {"a": "b"}}
-    door.post("/networks/create", body)
-    shown = door.get("/networks/safe")
+    api.post("/networks/create", body)
+    shown = api.get("/networks/safe")
     assert list(shown["Options"]) == [
         "com.docker.network.driver.overlay.vxlanid_list",
         "encrypted",
@@ -164,9 +164,9 @@ def test_driver_options_include_the_allocated_vxlan_id(door: Door) -> None:
     ],
 )
 def test_invalid_network_create_is_rejected(
-    door: Door, body: Any, version: str, status: int, text: str
+    api: InMemoryApi, body: Any, version: str, status: int, text: str
 ) -> None:
-    assert door.told("POST", "/networks/create", body, version) == (status, text)
+    assert api.status_and_message("POST", "/networks/create", body, version) == (status, text)
 
 
 @pytest.mark.parametrize(
@@ -180,82 +180,82 @@ def test_invalid_network_create_is_rejected(
 def test_network_create_fails_without_a_manager(
     refusal: str, state: HostState, version: str, status: int, start: str
 ) -> None:
-    door = Door(refusal=NoManager(refusal))
-    door.status = HostStatus(state=state)
+    api = InMemoryApi(refusal=NoManager(refusal))
+    api.status = HostStatus(state=state)
     body = {"Name": "a", "Driver": "overlay"}
-    told = door.told("POST", "/networks/create", body, version)
+    told = api.status_and_message("POST", "/networks/create", body, version)
     assert told[0] == status and told[1].startswith(start)
 
 
 def test_local_networks_are_there_outside_a_swarm() -> None:
-    door = Door(refusal=NoManager(NEVER_JOINED))
-    door.status = HostStatus()
-    assert names(door) == ["bridge", "host", "none"]
-    assert door.post("/networks/prune") == {"NetworksDeleted": None}
+    api = InMemoryApi(refusal=NoManager(NEVER_JOINED))
+    api.status = HostStatus()
+    assert names(api) == ["bridge", "host", "none"]
+    assert api.post("/networks/prune") == {"NetworksDeleted": None}
 
 
-def test_networks_are_listed_without_a_leader(door: Door) -> None:
-    ingress, _ = put_on(door, "ingress", "my-network")
-    door.post("/networks/create", {"Name": "elsewhere", "Driver": "overlay"})
-    lost = Door(door.desk, refusal=Unavailable("no leader", details={"managers": 3}))
+def test_networks_are_listed_without_a_leader(api: InMemoryApi) -> None:
+    ingress, _ = put_on(api, "ingress", "my-network")
+    api.post("/networks/create", {"Name": "elsewhere", "Driver": "overlay"})
+    lost = InMemoryApi(api.desk, refusal=Unavailable("no leader", details={"managers": 3}))
     assert names(lost) == [*LOCAL[:3], "ingress", "my-network", "none"], "those it is on"
     for name in ("ingress", "my-network"):
-        assert lost.get(f"/networks/{name}") == door.get(f"/networks/{name}")
-    assert lost.told("DELETE", f"/networks/{ingress.id}")[0] == 500
-    assert lost.told("DELETE", "/networks/elsewhere")[0] == 404
+        assert lost.get(f"/networks/{name}") == api.get(f"/networks/{name}")
+    assert lost.status_and_message("DELETE", f"/networks/{ingress.id}")[0] == 500
+    assert lost.status_and_message("DELETE", "/networks/elsewhere")[0] == 404
 
 
-def put_on(door: Door, *names: str) -> list[Network]:
+def put_on(api: InMemoryApi, *names: str) -> list[Network]:
     """Let this node be on these networks."""
-    networks = [door.desk.store.by_name("network", name) for name in names]
+    networks = [api.desk.store.by_name("network", name) for name in names]
     attached = [
         NetworkAttachment(one.id, (f"10.0.{number}.5/24",)) for number, one in enumerate(networks)
     ]
-    node = door.desk.store.node(SELF)
-    door.desk.put(replace(node, attachments=tuple(attached), addr="10.99.0.11:2377"))
+    node = api.desk.store.node(SELF)
+    api.desk.put(replace(node, attachments=tuple(attached), addr="10.99.0.11:2377"))
     return networks
 
 
-def test_a_worker_shows_the_networks_that_it_is_on(door: Door) -> None:
+def test_a_worker_shows_the_networks_that_it_is_on(api: InMemoryApi) -> None:
     spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
-    service = door.desk.store.service(door.post("/services/create", spec)["ID"])
-    ingress, private = put_on(door, "ingress", "my-network")
+    service = api.desk.store.service(api.post("/services/create", spec)["ID"])
+    ingress, private = put_on(api, "ingress", "my-network")
     attached = (NetworkAttachment(private.id, ("10.0.1.4/24",)),)
     running = {"state": TaskState.RUNNING, "node_id": SELF, "container_id": "c" * 64}
-    door.desk.put(task_of(service, "t1", networks=attached, **running))
-    worker = Door(door.desk, refusal=NoManager(WORKER))
+    api.desk.put(task_of(service, "t1", networks=attached, **running))
+    worker = InMemoryApi(api.desk, refusal=NoManager(WORKER))
     assert names(worker, scope=["swarm"]) == []
-    worker.on = AttachedNetworks(door.desk.store.node(SELF), (ingress, private))
+    worker.attached_networks = AttachedNetworks(api.desk.store.node(SELF), (ingress, private))
     assert names(worker) == sorted([*LOCAL, "ingress", "my-network"])
     [recorded] = [one for one in made.recorded("networks_worker") if one["Ingress"]]
     [listed] = [one for one in worker.get("/networks") if one["Ingress"]]
     assert list(listed) == [field for field in recorded if field != "Peers"]
     assert [listed[field] for field in ("Containers", "Labels")] == [{}, {}]
     for reference in ("ingress", "my-network", private.id[:8]):
-        shown = door.get(f"/networks/{reference}")
+        shown = api.get(f"/networks/{reference}")
         del shown["Peers"]  # of whom it is told nothing
         assert worker.get(f"/networks/{reference}") == shown
     assert "c" * 64 in worker.get("/networks/my-network")["Containers"]
     [container] = worker.get("/containers/json")
     assert list(container["NetworkSettings"]["Networks"]) == ["my-network"]
-    assert worker.told("GET", "/networks/nosuch") == (404, "network nosuch not found")
-    assert worker.told("DELETE", "/networks/my-network") == (503, WORKER)
+    assert worker.status_and_message("GET", "/networks/nosuch") == (404, "network nosuch not found")
+    assert worker.status_and_message("DELETE", "/networks/my-network") == (503, WORKER)
 
 
-def test_remove_and_prune_keep_predefined_and_used_networks(door: Door) -> None:
-    assert door.told("DELETE", "/networks/host") == (
+def test_remove_and_prune_keep_predefined_and_used_networks(api: InMemoryApi) -> None:
+    assert api.status_and_message("DELETE", "/networks/host") == (
         403,
         "host is a pre-defined network and cannot be removed",
     )
     for name, labels in (("a", {}), ("b", {"keep": "1"}), ("c", {})):
         body = {"Name": name, "Driver": "overlay", "Labels": labels}
-        door.post("/networks/create", body)
+        api.post("/networks/create", body)
     template = {"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "c"}]}
-    door.post("/services/create", {"Name": "web", "TaskTemplate": template})
-    assert door.request("DELETE", "/v1.41/networks/my-network").status == 204
-    gone = door.post('/networks/prune?filters={"label!":["keep"]}')
+    api.post("/services/create", {"Name": "web", "TaskTemplate": template})
+    assert api.request("DELETE", "/v1.41/networks/my-network").status == 204
+    gone = api.post('/networks/prune?filters={"label!":["keep"]}')
     assert gone == {"NetworksDeleted": ["a"]}
-    assert names(door, scope=["swarm"]) == ["b", "c", "ingress"]
+    assert names(api, scope=["swarm"]) == ["b", "c", "ingress"]
 
 
 @pytest.mark.parametrize(
@@ -263,22 +263,26 @@ def test_remove_and_prune_keep_predefined_and_used_networks(door: Door) -> None:
     [("1h", None), ("0s", ["my-network"]), ("99999999999", ["my-network"]), ("1", None)],
 )
 def test_prune_keeps_networks_newer_than_the_until_filter(
-    door: Door, until: str, gone: Any
+    api: InMemoryApi, until: str, gone: Any
 ) -> None:
     query = f'/networks/prune?filters={{"until":["{until}"]}}'
-    assert door.post(query) == {"NetworksDeleted": gone}
-    told = door.told("POST", query.replace(until, "soon"), version="1.44")
+    assert api.post(query) == {"NetworksDeleted": gone}
+    told = api.status_and_message("POST", query.replace(until, "soon"), version="1.44")
     assert told == (400, "invalid filter 'until=[soon]'")
 
 
-def test_task_containers_cannot_be_connected_or_disconnected(door: Door) -> None:
+def test_task_containers_cannot_be_connected_or_disconnected(api: InMemoryApi) -> None:
     spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
-    service = door.desk.store.service(door.post("/services/create", spec)["ID"])
+    service = api.desk.store.service(api.post("/services/create", spec)["ID"])
     assert service is not None
-    door.desk.put(task_of(service, "t1", node_id=SELF, container_id="c" * 64))
+    api.desk.put(task_of(service, "t1", node_id=SELF, container_id="c" * 64))
     told = {
-        verb: door.told("POST", f"/networks/my-network/{verb}", {"Container": "c" * 64})[0]
+        verb: api.status_and_message(
+            "POST", f"/networks/my-network/{verb}", {"Container": "c" * 64}
+        )[0]
         for verb in ("connect", "disconnect")
     }
     assert told == {"connect": 501, "disconnect": 403}
-    assert door.told("POST", "/networks/nosuch/connect", {"Container": "cafe"})[0] == 404
+    assert (
+        api.status_and_message("POST", "/networks/nosuch/connect", {"Container": "cafe"})[0] == 404
+    )

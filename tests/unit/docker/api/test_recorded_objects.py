@@ -26,7 +26,7 @@ from pyswarm.model import Node
 from pyswarm.node.manager import NO_LEADER
 from recorded import replay
 from recorded.replay import RECORDS, Replay, problems
-from unit.docker.api.in_memory_api import SELF, Door
+from unit.docker.api.in_memory_api import SELF, InMemoryApi
 from unit.node.control_harness import Desk
 
 PATHS = ("/services", "/tasks", "/nodes", "/secrets", "/configs", "/networks")
@@ -50,9 +50,9 @@ def records(*states: str) -> list[Any]:
     return found
 
 
-def asking(door: Door) -> replay.Ask:
+def asking(api: InMemoryApi) -> replay.Ask:
     def ask(method: str, target: str, body: Any) -> tuple[int, Any]:
-        answer = door.request(method, target, body)
+        answer = api.request(method, target, body)
         return answer.status, json.loads(answer.body) if answer.body else ""
 
     return ask
@@ -64,7 +64,7 @@ def test_errors_on_a_manager_match_the_recording() -> None:
         desk.node(node, manager=number if is_manager else 0)
     wanted = records("leader of healthy swarm", "node-4 is a ready worker", "single manager")
     assert len(wanted) > 150
-    found = Replay(asking(Door(desk)))
+    found = Replay(asking(InMemoryApi(desk)))
     found.prepare()
     assert problems(wanted, found.answer) == []
 
@@ -79,14 +79,14 @@ def test_errors_on_a_manager_match_the_recording() -> None:
     ],
 )
 def test_errors_without_a_manager_match_the_recording(state: str, refusal: Any) -> None:
-    door = Door(refusal=refusal)
-    door.status = HostStatus(
+    api = InMemoryApi(refusal=refusal)
+    api.status = HostStatus(
         state=HostState.ACTIVE if "worker" in state else HostState.INACTIVE, node_id=SELF
     )
 
-    node = door.desk.store.node(SELF) or Node(SELF)
-    door.on = AttachedNetworks(node, tuple(door.desk.store.networks()))
-    ask = asking(door)
+    node = api.desk.store.node(SELF) or Node(SELF)
+    api.attached_networks = AttachedNetworks(node, tuple(api.desk.store.networks()))
+    ask = asking(api)
     wanted = records(state)
     assert wanted
     assert problems(wanted, lambda one: ask(one["method"], one["path"], one["body"])) == []

@@ -6,58 +6,58 @@ import json
 
 import pytest
 
-from unit.docker.api.in_memory_api import Door
+from unit.docker.api.in_memory_api import InMemoryApi
 
 
 @pytest.fixture
-def door() -> Door:
-    return Door()
+def api() -> InMemoryApi:
+    return InMemoryApi()
 
 
-def test_a_secret_is_never_shown(door: Door) -> None:
-    made = door.post("/secrets/create", {"Name": "key", "Data": "aHVzaA==", "Labels": {"a": "b"}})
-    for shown in (door.get("/secrets/key"), *door.get("/secrets")):
+def test_a_secret_is_never_shown(api: InMemoryApi) -> None:
+    made = api.post("/secrets/create", {"Name": "key", "Data": "aHVzaA==", "Labels": {"a": "b"}})
+    for shown in (api.get("/secrets/key"), *api.get("/secrets")):
         assert shown["ID"] == made["ID"]
         assert shown["Spec"] == {"Name": "key", "Labels": {"a": "b"}}
-    assert "hush" not in repr(door.commands)
+    assert "hush" not in repr(api.commands)
 
 
-def test_config_inspect_includes_its_data(door: Door) -> None:
-    door.post("/configs/create", {"Name": "site", "Data": "aHVzaA==", "Templating": {"Name": "g"}})
-    for shown in (door.get("/configs/site"), *door.get("/configs")):
+def test_config_inspect_includes_its_data(api: InMemoryApi) -> None:
+    api.post("/configs/create", {"Name": "site", "Data": "aHVzaA==", "Templating": {"Name": "g"}})
+    for shown in (api.get("/configs/site"), *api.get("/configs")):
         assert shown["Spec"]["Data"] == "aHVzaA=="
         assert shown["Spec"]["Templating"] == {"Name": "g"}
 
 
-def test_a_secret_of_a_driver_needs_no_data(door: Door) -> None:
+def test_a_secret_of_a_driver_needs_no_data(api: InMemoryApi) -> None:
     driver = {"Name": "vault", "Options": {"path": "x"}}
-    door.post("/secrets/create", {"Name": "key", "Driver": driver})
-    assert door.get("/secrets/key")["Spec"]["Driver"] == driver
+    api.post("/secrets/create", {"Name": "key", "Driver": driver})
+    assert api.get("/secrets/key")["Spec"]["Driver"] == driver
 
 
-def test_a_secret_of_an_unknown_driver_is_refused(door: Door) -> None:
+def test_a_secret_of_an_unknown_driver_is_refused(api: InMemoryApi) -> None:
     body = {"Name": "key", "Driver": {"Name": "nosuch"}}
     text = 'rpc error: code = Unknown desc = plugin "nosuch" not found'
-    assert door.told("POST", "/secrets/create", body) == (500, text)
-    assert door.get("/secrets") == []
+    assert api.status_and_message("POST", "/secrets/create", body) == (500, text)
+    assert api.get("/secrets") == []
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-def test_update_may_repeat_the_existing_data(door: Door, kind: str) -> None:
-    door.post(f"/{kind}/create", {"Name": "one", "Data": "eA=="})
+def test_update_may_repeat_the_existing_data(api: InMemoryApi, kind: str) -> None:
+    api.post(f"/{kind}/create", {"Name": "one", "Data": "eA=="})
     for body in ({"Name": "one", "Labels": {"v": "2"}}, {"Name": "one", "Data": "eA=="}):
-        version = door.get(f"/{kind}/one")["Version"]["Index"]
-        door.post(f"/{kind}/one/update?version={version}", body)
-        assert door.get(f"/{kind}/one")["Spec"]["Labels"] == body.get("Labels", {})
+        version = api.get(f"/{kind}/one")["Version"]["Index"]
+        api.post(f"/{kind}/one/update?version={version}", body)
+        assert api.get(f"/{kind}/one")["Spec"]["Labels"] == body.get("Labels", {})
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-def test_secret_and_config_lists_apply_filters(door: Door, kind: str) -> None:
-    door.post(f"/{kind}/create", {"Name": "web.key", "Data": "eA==", "Labels": {"v": "1"}})
-    door.post(f"/{kind}/create", {"Name": "web", "Data": "eA=="})
+def test_secret_and_config_lists_apply_filters(api: InMemoryApi, kind: str) -> None:
+    api.post(f"/{kind}/create", {"Name": "web.key", "Data": "eA==", "Labels": {"v": "1"}})
+    api.post(f"/{kind}/create", {"Name": "web", "Data": "eA=="})
 
     def names(**filters: list[str]) -> list[str]:
-        found = door.get(f"/{kind}?filters={json.dumps(filters)}")
+        found = api.get(f"/{kind}?filters={json.dumps(filters)}")
         return sorted(one["Spec"]["Name"] for one in found)
 
     assert names(name=["web"]) == ["web", "web.key"]
@@ -66,4 +66,4 @@ def test_secret_and_config_lists_apply_filters(door: Door, kind: str) -> None:
     if kind == "secrets":
         assert names(names=["web"]) == ["web"]
     else:
-        assert door.told("GET", f'/{kind}?filters={{"names":["x"]}}')[0] == 400
+        assert api.status_and_message("GET", f'/{kind}?filters={{"names":["x"]}}')[0] == 400

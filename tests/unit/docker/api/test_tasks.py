@@ -19,7 +19,7 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from unit.docker.api.in_memory_api import SELF, Door
+from unit.docker.api.in_memory_api import SELF, InMemoryApi
 
 
 def task_of(service: Service, id: str, **fields: Any) -> Task:
@@ -35,23 +35,23 @@ def task_of(service: Service, id: str, **fields: Any) -> Task:
 
 
 @pytest.fixture
-def door() -> Door:
-    door = Door()
-    door.desk.node(SELF, manager=1)
-    door.desk.node("n2")
+def api() -> InMemoryApi:
+    api = InMemoryApi()
+    api.desk.node(SELF, manager=1)
+    api.desk.node("n2")
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx")), labels={"stack": "shop"})
-    web = door.desk.put(Service(id="s1", spec=spec, spec_version=7))
-    job = door.desk.put(Service(id="s2", spec=replace(spec, name="job", labels={})))
+    web = api.desk.put(Service(id="s1", spec=spec, spec_version=7))
+    job = api.desk.put(Service(id="s2", spec=replace(spec, name="job", labels={})))
     running = {"state": TaskState.RUNNING}
-    door.desk.put(task_of(web, "t1", slot=1, node_id=SELF, **running))
+    api.desk.put(task_of(web, "t1", slot=1, node_id=SELF, **running))
     ended = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN}
-    door.desk.put(replace(task_of(web, "t2", slot=1, node_id="n2", **ended), spec_version=6))
-    door.desk.put(task_of(job, "t3", node_id="n2", **running))
-    return door
+    api.desk.put(replace(task_of(web, "t2", slot=1, node_id="n2", **ended), spec_version=6))
+    api.desk.put(task_of(job, "t3", node_id="n2", **running))
+    return api
 
 
-def ids(door: Door, filters: Any) -> list[str]:
-    return [one["ID"] for one in door.get(f"/tasks?filters={json.dumps(filters)}")]
+def ids(api: InMemoryApi, filters: Any) -> list[str]:
+    return [one["ID"] for one in api.get(f"/tasks?filters={json.dumps(filters)}")]
 
 
 @pytest.mark.parametrize(
@@ -72,50 +72,50 @@ def ids(door: Door, filters: Any) -> list[str]:
         ({"runtime": ["plugin"]}, []),
     ],
 )
-def test_task_list_applies_filters(door: Door, filters: Any, expected: list[str]) -> None:
-    assert ids(door, filters) == expected
+def test_task_list_applies_filters(api: InMemoryApi, filters: Any, expected: list[str]) -> None:
+    assert ids(api, filters) == expected
 
 
-def test_a_task_is_found_by_its_name_too(door: Door) -> None:
-    assert door.get("/tasks/web.1.t1")["ID"] == "t1"
-    assert door.told("GET", "/tasks/web.2.t1")[0] == 404
+def test_a_task_is_found_by_its_name_too(api: InMemoryApi) -> None:
+    assert api.get("/tasks/web.1.t1")["ID"] == "t1"
+    assert api.status_and_message("GET", "/tasks/web.2.t1")[0] == 404
 
 
-def test_networks_are_shown_as_they_are_now(door: Door) -> None:
-    network = door.post("/networks/create", {"Name": "back", "Driver": "overlay"})["Id"]
-    task = door.desk.store.task("t1")
+def test_networks_are_shown_as_they_are_now(api: InMemoryApi) -> None:
+    network = api.post("/networks/create", {"Name": "back", "Driver": "overlay"})["Id"]
+    task = api.desk.store.task("t1")
     assert task is not None
     attachment = NetworkAttachment(network, ("10.0.0.5/24",))
-    door.desk.put(replace(task, networks=(attachment,)))
-    (shown,) = door.get("/tasks/t1")["NetworksAttachments"]
+    api.desk.put(replace(task, networks=(attachment,)))
+    (shown,) = api.get("/tasks/t1")["NetworksAttachments"]
     assert shown["Addresses"] == ["10.0.0.5/24"]
     assert shown["Network"]["Spec"]["Name"] == "back"
-    door.desk.put(replace(task, networks=(NetworkAttachment("gone"),)))
-    assert "NetworksAttachments" not in door.get("/tasks/t1")
+    api.desk.put(replace(task, networks=(NetworkAttachment("gone"),)))
+    assert "NetworksAttachments" not in api.get("/tasks/t1")
 
 
-def test_user_created_ingress_network_shows_its_spec(door: Door) -> None:
-    task = door.desk.store.task("t1")
+def test_user_created_ingress_network_shows_its_spec(api: InMemoryApi) -> None:
+    task = api.desk.store.task("t1")
     assert task is not None
 
     def shown(network: Network) -> Any:
-        door.desk.put(replace(task, networks=(NetworkAttachment(network.id),)))
-        (attached,) = door.get("/tasks/t1")["NetworksAttachments"]
+        api.desk.put(replace(task, networks=(NetworkAttachment(network.id),)))
+        (attached,) = api.get("/tasks/t1")["NetworksAttachments"]
         spec = attached["Network"]["Spec"]
         return spec["DriverConfiguration"], spec.get("IPAMOptions")
 
-    own = next(one for one in door.desk.store.networks() if one.spec.ingress)
+    own = next(one for one in api.desk.store.networks() if one.spec.ingress)
     assert shown(own) == ({}, {"Driver": {}})
-    plain = door.desk.put(replace(own, spec=replace(own.spec, name="mine")))
+    plain = api.desk.put(replace(own, spec=replace(own.spec, name="mine")))
     assert shown(plain) == ({"Name": "overlay"}, None)
     made = replace(own, spec=replace(own.spec, ipam=IPAMOptions("default")))
     expected = ({"Name": "overlay"}, {"Driver": {"Name": "default"}})
-    assert shown(door.desk.put(made)) == expected
+    assert shown(api.desk.put(made)) == expected
 
 
-def test_task_with_a_missing_executable_has_a_container_status(door: Door) -> None:
-    task = door.desk.store.task("t2")
+def test_task_with_a_missing_executable_has_a_container_status(api: InMemoryApi) -> None:
+    task = api.desk.store.task("t2")
     assert task is not None
-    door.desk.put(replace(task, exit_code=127, applied_at=1.0))
-    shown = door.get("/tasks/t2")["Status"]["ContainerStatus"]
+    api.desk.put(replace(task, exit_code=127, applied_at=1.0))
+    shown = api.get("/tasks/t2")["Status"]["ContainerStatus"]
     assert (len(shown["ContainerID"]), shown["PID"], shown["ExitCode"]) == (64, 0, 127)

@@ -17,8 +17,8 @@ from pyswarm.model.images import ImageReference
 HOST = "127.0.0.1:5000"
 
 
-class Line:
-    """What answers at ``HOST``, by the schemes that it speaks; what it was asked."""
+class FakeRegistry:
+    """A registry at ``HOST`` that speaks the given schemes, and records its requests."""
 
     def __init__(self, *schemes: str) -> None:
         self.schemes = schemes
@@ -36,7 +36,7 @@ class Line:
 async def test_https_is_tried_before_http(
     schemes: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    line = Line(*schemes)
+    line = FakeRegistry(*schemes)
     monkeypatch.setattr(client, "fetch", line.fetch)
     registry = RegistryClient()
     manifest, login = f"//{HOST}/v2/app/manifests/latest", f"//{HOST}/v2/"
@@ -57,7 +57,7 @@ async def test_https_is_tried_before_http(
 async def test_secure_registry_never_falls_back_to_http(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    line = Line("http")
+    line = FakeRegistry("http")
     monkeypatch.setattr(client, "fetch", line.fetch)
     registry = RegistryClient(insecure=())
     for ask in (registry.resolve(ImageReference.parse(f"{HOST}/app")), registry.login(HOST, "")):

@@ -40,7 +40,7 @@ class Execution:
         self.is_closed = True
 
 
-class World:
+class ExecHarness:
     """An executor and a clock, and the commands between them."""
 
     def __init__(self) -> None:
@@ -64,85 +64,85 @@ class World:
 
 
 async def test_attached_exec_runs_with_its_streams() -> None:
-    world = World()
-    id = world.create()
-    running = world.execs.run(RunExec(id, (24, 80)))
-    shown = world.execs.show(id)
-    assert shown is not None and shown.is_running and not world.begun
+    harness = ExecHarness()
+    id = harness.create()
+    running = harness.execs.run(RunExec(id, (24, 80)))
+    shown = harness.execs.show(id)
+    assert shown is not None and shown.is_running and not harness.begun
     output = await anext(running)
     assert (output.stream, output.data) == ("stdout", b"hi")
-    [(task_id, command)] = world.begun
+    [(task_id, command)] = harness.begun
     assert (task_id, command.argv, command.tty, command.size) == ("t1", ("x",), True, (24, 80))
     await running.feed(b"in")
-    [execution] = world.executions
+    [execution] = harness.executions
     assert execution.fed == [b"in"]
     execution.exit_code = 3
     with pytest.raises(StopAsyncIteration):
         await anext(running)
     await running.aclose()
-    shown = world.execs.show(id)
+    shown = harness.execs.show(id)
     assert shown is not None and not shown.is_running and execution.is_closed
     assert (shown.exit_code, shown.pid, shown.container_id) == (3, 7, "c1")
 
 
 async def test_start_failure_is_written_to_the_output() -> None:
-    world = World()
-    world.failure = CommandFailed("no such thing", 127)
-    id = world.create()
-    running = world.execs.run(RunExec(id))
+    harness = ExecHarness()
+    harness.failure = CommandFailed("no such thing", 127)
+    id = harness.create()
+    running = harness.execs.run(RunExec(id))
     assert (await anext(running)).data == b"no such thing\r\n"
     await running.feed(b"nobody's")
     with pytest.raises(StopAsyncIteration):
         await anext(running)
     await running.aclose()
-    shown = world.execs.show(id)
+    shown = harness.execs.show(id)
     assert shown is not None and shown.exit_code == 127
 
 
 async def test_client_disconnect_before_start_gives_exit_code_126() -> None:
-    world = World()
-    id = world.create()
-    await world.execs.run(RunExec(id)).aclose()
-    shown = world.execs.show(id)
+    harness = ExecHarness()
+    id = harness.create()
+    await harness.execs.run(RunExec(id)).aclose()
+    shown = harness.execs.show(id)
     assert shown is not None and shown.exit_code == 126
 
 
 async def test_detached_exec_runs_without_streams() -> None:
-    world = World()
-    id = world.create()
-    await world.execs.start(id)
-    _, command = world.begun[0]
+    harness = ExecHarness()
+    id = harness.create()
+    await harness.execs.start(id)
+    _, command = harness.begun[0]
     assert (command.tty, command.stdin, command.stdout) == (False, False, False)
-    world.failure = CommandFailed("no such thing")
+    harness.failure = CommandFailed("no such thing")
     with pytest.raises(Refused, match="no such thing"):
-        await world.execs.start(world.create())
+        await harness.execs.start(harness.create())
 
 
 async def test_unused_and_finished_execs_expire() -> None:
-    world = World()
-    never, runs, ended = world.create(), world.create(), world.create()
-    await world.execs.start(runs)
-    await world.execs.start(ended)
-    world.now += RETENTION_S - 1
-    assert world.execs.show(never) is not None
-    world.executions[1].exit_code = 0
-    world.now += 1
-    assert world.execs.show(never) is None and world.execs.show(runs) is not None
-    assert world.execs.show(ended) is not None  # a second ago it was seen to run
-    world.now += RETENTION_S
-    assert world.execs.show(ended) is None and world.execs.show(runs) is not None
+    harness = ExecHarness()
+    never, runs, ended = harness.create(), harness.create(), harness.create()
+    await harness.execs.start(runs)
+    await harness.execs.start(ended)
+    harness.now += RETENTION_S - 1
+    assert harness.execs.show(never) is not None
+    harness.executions[1].exit_code = 0
+    harness.now += 1
+    assert harness.execs.show(never) is None and harness.execs.show(runs) is not None
+    assert harness.execs.show(ended) is not None  # a second ago it was seen to run
+    harness.now += RETENTION_S
+    assert harness.execs.show(ended) is None and harness.execs.show(runs) is not None
 
 
 async def test_number_of_execs_is_limited() -> None:
-    world = World()
-    first = world.create()
+    harness = ExecHarness()
+    first = harness.create()
     for _ in range(EXECS_MAX - 1):
-        await world.execs.start(world.create())
-    last = world.create()  # in the place of the first one, which never began
-    assert world.execs.show(first) is None
-    await world.execs.start(last)
+        await harness.execs.start(harness.create())
+    last = harness.create()  # in the place of the first one, which never began
+    assert harness.execs.show(first) is None
+    await harness.execs.start(last)
     with pytest.raises(ResourceExhausted):
-        world.create()
+        harness.create()
 
 
 def test_exec_is_unimplemented_for_non_process_tasks() -> None:
@@ -153,17 +153,17 @@ def test_exec_is_unimplemented_for_non_process_tasks() -> None:
 
 
 async def test_cancellation_during_start_gives_exit_code_126() -> None:
-    world = World()
-    id = world.create()
+    harness = ExecHarness()
+    id = harness.create()
 
     async def never(task_id: str, command: Command) -> None:
         await trio.sleep_forever()
 
-    world.execute = never  # type: ignore[method-assign, assignment]
-    running = world.execs.run(RunExec(id))
+    harness.execute = never  # type: ignore[method-assign, assignment]
+    running = harness.execs.run(RunExec(id))
     with trio.CancelScope() as scope:
         scope.cancel()
         await anext(running)
     await running.aclose()
-    shown = world.execs.show(id)
+    shown = harness.execs.show(id)
     assert shown is not None and shown.exit_code == 126

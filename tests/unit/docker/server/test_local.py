@@ -23,7 +23,7 @@ from unit.agent.harness import make_task
 CHECKED = ContainerSpec("host", healthcheck=Healthcheck(("CMD", "look"), interval=1.0))
 
 
-class Patient:
+class LongRunningExecutor:
     """An executor of a task that runs until it is told to stop; its check succeeds when it is
     ``well``."""
 
@@ -48,7 +48,9 @@ class Patient:
         self.ended.set()
 
 
-def local_node(executor: Patient, nursery: trio.Nursery) -> tuple[LocalNode, ExecutorBridge, Any]:
+def local_node(
+    executor: LongRunningExecutor, nursery: trio.Nursery
+) -> tuple[LocalNode, ExecutorBridge, Any]:
     """A node with this executor, its bridge, and its agent, which knows what a test tells it."""
     bridge = ExecutorBridge(executor, print, nursery, None, None, None, None)  # type: ignore[arg-type]
     agent: Any = SimpleNamespace(description=NodeDescription())
@@ -59,7 +61,7 @@ def local_node(executor: Patient, nursery: trio.Nursery) -> tuple[LocalNode, Exe
 
 
 async def see_it_become_healthy() -> None:
-    executor, task = Patient(), make_task(container=CHECKED)
+    executor, task = LongRunningExecutor(), make_task(container=CHECKED)
     async with trio.open_nursery() as nursery:
         local, bridge, agent = local_node(executor, nursery)
         agent.task = {task.id: task}.get
@@ -95,7 +97,7 @@ def test_container_reports_its_health_status() -> None:
 async def test_container_reports_its_command(container: ContainerSpec, command: str) -> None:
     """With what its image says, if the node still knows that image."""
     async with trio.open_nursery() as nursery:
-        local, _, agent = local_node(Patient(), nursery)
+        local, _, agent = local_node(LongRunningExecutor(), nursery)
         agent.tasks = lambda: [("t1", TaskStatus(TaskState.RUNNING))]
         agent.task = {"t1": make_task(container=container)}.get
         [one] = local.containers()

@@ -55,11 +55,11 @@ def availability_of(word: str) -> Availability:
     return _parse_enum(Availability, "Availability", word)
 
 
-def _parse_enum(kind: type[E], what: str, word: str) -> E:
+def _parse_enum(kind: type[E], field_name: str, word: str) -> E:
     for member in kind:
         if str(member) == word.lower():
             return member
-    raise InvalidArgument(f"invalid {what}: {go_quote(word)}")
+    raise InvalidArgument(f"invalid {field_name}: {go_quote(word)}")
 
 
 def show_node_spec(spec: NodeSpec) -> dict[str, Any]:

@@ -79,10 +79,10 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
     resources = _resources_of(raw) if raw is not None else NO_RESOURCES
     placement = _placement_of(placing) if placing is not None else NO_PLACEMENT
     restart = data.pointer("RestartPolicy")
-    given = _empty_resources(raw, resources) if raw is not None else []
-    given += [PLACEMENT] if placing is not None and placement == NO_PLACEMENT else []
-    given += [WINDOW] if restart is not None and restart.given("Window") == 0 else []
-    given += filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))
+    empty_parts = _empty_resources(raw, resources) if raw is not None else []
+    empty_parts += [PLACEMENT] if placing is not None and placement == NO_PLACEMENT else []
+    empty_parts += [WINDOW] if restart is not None and restart.given("Window") == 0 else []
+    empty_parts += filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))
     return TaskSpec(
         **_runtime_of(data, resources.limits.pids),
         resources=resources,
@@ -91,7 +91,7 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
         log_driver=log_driver_of(data.pointer("LogDriver")),
         networks=tuple(map(ATTACHMENT.made, data.each("Networks") or networks)),
         force_update=data.number("ForceUpdate"),
-        given=tuple(given),
+        given=tuple(empty_parts),
     )
 
 
@@ -120,16 +120,16 @@ def show_task_spec(spec: TaskSpec, *, runtime: bool = True) -> dict[str, Any]:
 
 def _empty_resources(raw: GoStruct, resources: ResourceRequirements) -> list[str]:
     """Return the parts of the resources that the request has without content."""
-    found = []
+    empty_parts = []
     if raw.pointer("Limits") is not None and resources.limits == NO_RESOURCES.limits:
-        found.append(LIMITS)
+        empty_parts.append(LIMITS)
     if raw.pointer("Reservations") is not None and (
         resources.reservations == NO_RESOURCES.reservations
     ):
-        found.append(RESERVATIONS)
-    if not found and resources == NO_RESOURCES:
-        found.append(RESOURCES)
-    return found
+        empty_parts.append(RESERVATIONS)
+    if not empty_parts and resources == NO_RESOURCES:
+        empty_parts.append(RESOURCES)
+    return empty_parts
 
 
 # -- what runs
@@ -170,8 +170,8 @@ def _plugin_of(data: GoStruct) -> dict[str, Any]:
 def _show_plugin(spec: GenericSpec | None) -> dict[str, Any] | None:
     if spec is None or spec.payload_type != PLUGIN_PAYLOAD:
         return None
-    shown: dict[str, Any] = json.loads(spec.payload)
-    return shown
+    document: dict[str, Any] = json.loads(spec.payload)
+    return document
 
 
 # -- resources
@@ -204,38 +204,38 @@ def _reservations_of(data: GoStruct) -> Resources:
     )
 
 
-def generic_of(given: list[GoStruct]) -> tuple[GenericResource, ...]:
+def generic_of(entries: list[GoStruct]) -> tuple[GenericResource, ...]:
     """Convert generic resources; all named values of one kind become one entry."""
-    found: list[GenericResource] = []
+    resources: list[GenericResource] = []
     names: dict[str, list[str]] = {}
-    for resource in given:
+    for resource in entries:
         discrete, named = (
             resource.pointer("DiscreteResourceSpec"),
             resource.pointer("NamedResourceSpec"),
         )
         if discrete is not None:
-            found.append(GenericResource(discrete.text("Kind"), discrete.number("Value")))
+            resources.append(GenericResource(discrete.text("Kind"), discrete.number("Value")))
         elif named is not None:
             names.setdefault(named.text("Kind"), []).append(named.text("Value"))
-    found += [GenericResource(kind, 0, tuple(values)) for kind, values in names.items()]
-    return tuple(found)
+    resources += [GenericResource(kind, 0, tuple(values)) for kind, values in names.items()]
+    return tuple(resources)
 
 
 def _show_resources(spec: TaskSpec) -> dict[str, Any] | None:
-    wanted, given = spec.resources, spec.given
+    wanted, empty_parts = spec.resources, spec.given
     limits = omitempty(
         NanoCPUs=wanted.limits.nano_cpus,
         MemoryBytes=wanted.limits.memory_bytes,
         Pids=wanted.limits.pids or (spec.container.pids_limit if spec.container else 0),
     )
     reservations = show_resources(wanted.reservations)
-    shown = nonnull(
-        Limits=limits if limits or LIMITS in given else None,
-        Reservations=reservations if reservations or RESERVATIONS in given else None,
+    document = nonnull(
+        Limits=limits if limits or LIMITS in empty_parts else None,
+        Reservations=reservations if reservations or RESERVATIONS in empty_parts else None,
         SwapBytes=wanted.swap_bytes,
         MemorySwappiness=wanted.memory_swappiness,
     )
-    return shown if shown or RESOURCES in given else None
+    return document if document or RESOURCES in empty_parts else None
 
 
 def show_resources(amount: Resources) -> dict[str, Any]:
@@ -249,19 +249,19 @@ def show_resources(amount: Resources) -> dict[str, Any]:
 
 def show_generic(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]]:
     """Convert generic resources: one entry for each name, or one with a count."""
-    shown: list[dict[str, Any]] = []
+    entries: list[dict[str, Any]] = []
     for resource in resources:
         if resource.names:
-            shown += [
+            entries += [
                 {"NamedResourceSpec": omitempty(Kind=resource.kind, Value=name)}
                 for name in resource.names
             ]
         # Docker has no shares: they are shown as labels of the service.
         elif not resource.thousandths:
-            shown.append(
+            entries.append(
                 {"DiscreteResourceSpec": omitempty(Kind=resource.kind, Value=resource.count)}
             )
-    return shown
+    return entries
 
 
 # -- restarts, placement, networks, logs
@@ -312,7 +312,7 @@ def _placement_of(data: GoStruct) -> Placement:
 
 def _show_placement(spec: TaskSpec) -> dict[str, Any] | None:
     placement = spec.placement
-    shown = omitempty(
+    document = omitempty(
         Constraints=placement.constraints,
         Preferences=[
             {"Spread": {"SpreadDescriptor": preference.spread}}
@@ -321,7 +321,7 @@ def _show_placement(spec: TaskSpec) -> dict[str, Any] | None:
         MaxReplicas=placement.max_replicas,
         Platforms=[show_platform(platform) for platform in placement.platforms],
     )
-    return shown if shown or PLACEMENT in spec.given else None
+    return document if document or PLACEMENT in spec.given else None
 
 
 def show_platform(platform: Platform) -> dict[str, Any]:

@@ -272,8 +272,8 @@ class ProcessSupervisor:
             while (
                 updates := await methods._updates(known, logger.getEffectiveLevel())
             ) is not None:
-                if updates[0] != known and connection.about is not None:
-                    self._connection.about = connection.about
+                if updates[0] != known and connection.node_info is not None:
+                    self._connection.node_info = connection.node_info
                 known = updates[0]
                 self._apply_updates(updates)
 

@@ -21,7 +21,7 @@ from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.collector import gc_paused
-from pyswarm.ioutil.outcomes import doubted
+from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.model.strings import trimmed
 
 OLDEST = (1, 24)  # the first API version with swarm services (Docker 1.12)
@@ -157,7 +157,7 @@ class SwarmEngine:
                 with gc_paused():
                     return json.loads(text) if text.strip() else None
             error = await self._timeout_error()
-            raise error if method == "GET" else doubted(error)
+            raise error if method == "GET" else uncertain_refusal(error)
 
     async def _timeout_error(self) -> SwarmError:
         """Return the error that says why there is no answer."""

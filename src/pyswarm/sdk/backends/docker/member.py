@@ -46,7 +46,7 @@ from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.collector import gc_paused
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
+from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm.model import Config, NetworkSpec, Node, Role, Sealed, Secret, ServiceSpec, Swarm
 from pyswarm.model.requests import CreateService, Step, Together
 from pyswarm.node.admission import Admission
@@ -220,17 +220,17 @@ class DockerMember(StoreBackend):
 
     async def fetch(self, parts: Iterable[SwarmPart]) -> None:
         """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
-        asked = self.mirror.ask()
+        query_number = self.mirror.ask()
         try:
             answers = await self.engine.fetch_parts(tuple(parts))
         except BaseException:
-            self.mirror.give_up(asked)
+            self.mirror.give_up(query_number)
             raise
         known = {**self.mirror.unread}
         with gc_paused():
-            self.mirror.take(answers, self.now(), asked)
-        for what, reason in self.mirror.unread.items() - known.items():
-            log_event("docker", "object.unread", "warning", {"object": what, "reason": reason})
+            self.mirror.take(answers, self.now(), query_number)
+        for unread, reason in self.mirror.unread.items() - known.items():
+            log_event("docker", "object.unread", "warning", {"object": unread, "reason": reason})
 
     # -- reading and waiting
 
@@ -258,7 +258,7 @@ class DockerMember(StoreBackend):
             watched = RecordingReader(self.store)
             error: SwarmError | None = None
             try:
-                found = question(cast("Store", watched))
+                result = question(cast("Store", watched))
             except NeedsWholeSwarm:
                 break
             except SwarmError as problem:
@@ -267,7 +267,7 @@ class DockerMember(StoreBackend):
             if not missing:
                 if error is not None:
                     raise error
-                return found
+                return result
             await self.fetch(missing)
             known.update(dict.fromkeys(missing))
         await self.fetch(part for part in EVERYTHING if part not in known)
@@ -286,14 +286,14 @@ class DockerMember(StoreBackend):
                 began = self.clock.monotonic()
                 with self.watcher.listening() as changed:
                     try:
-                        found = await self._evaluate(look)
+                        result = await self._evaluate(look)
                         answered_at = self.clock.monotonic()
                     except Unavailable:
                         if self.clock.monotonic() - answered_at > OUTAGE_TOLERANCE_S:
                             raise
-                        found = None
-                    if found is not None and not _is_premature(found):
-                        return found
+                        result = None
+                    if result is not None and not _is_premature(result):
+                        return result
                     took = self.clock.monotonic() - began
                     with trio.move_on_after(max(POLL_S, took * POLL_SHARE)):
                         await changed.wait()
@@ -394,7 +394,7 @@ class DockerMember(StoreBackend):
                 if problem.outcome == "unknown":
                     unknown_outcome = problem
             except SwarmError as refusal:
-                raise refusal if unknown_outcome is None else doubted(refusal)  # noqa: B904  (it sets the cause)
+                raise refusal if unknown_outcome is None else uncertain_refusal(refusal)  # noqa: B904  (it sets the cause)
             await trio.sleep(RETRY_S)
 
     async def _was_applied(self, call: Call) -> bool:

@@ -211,16 +211,21 @@ class ReplicaStartup:
         Refuses to start beside another swarm, or from a copy of a running node's directory.
         """
         addrs, unresolved = await self._peers.resolve()
-        own = self._new_run(self._given_addr(), record.identity)
-        survey = {**await self._peers.survey([*addrs, record.addr], own.node_id), **unresolved}
-        if (foreign := check_member(own, survey)) is not None:
+        own_state = self._new_run(self._given_addr(), record.identity)
+        survey = {
+            **await self._peers.survey([*addrs, record.addr], own_state.node_id),
+            **unresolved,
+        }
+        if (foreign := check_member(own_state, survey)) is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
         self._first_survey = survey
-        members = [state for state in states_of(survey).values() if state.swarm_id == own.swarm_id]
+        members = [
+            state for state in states_of(survey).values() if state.swarm_id == own_state.swarm_id
+        ]
         if any(member.has_removed_caller for member in members):
             return None
-        moved = None if own.addr else self._moved_addr(disk, record, addrs)
-        self._set_listed(self._is_listed(own.addr or moved or record.addr, addrs))
+        moved = None if own_state.addr else self._moved_addr(disk, record, addrs)
+        self._set_listed(self._is_listed(own_state.addr or moved or record.addr, addrs))
         return attrs.evolve(self.settings, advertise_addr=moved or self.settings.advertise_addr)
 
     def _moved_addr(self, disk: Disk, record: NodeRecord, listed: Sequence[str]) -> str | None:
@@ -229,8 +234,8 @@ class ReplicaStartup:
         keeps_port = self.settings.listen_addr is None or former.port == self._listen.port
         if keeps_port and addresses.is_local_address(record.addr):
             return None
-        if (own := self._own_addr(listed)) is not None:
-            return own
+        if (own_addr := self._own_addr(listed)) is not None:
+            return own_addr
         if former_addresses(disk, record).advertise is not None:
             return record.addr  # this host never had that address, so it is behind a NAT
         host = self._peers.own_host(listed)  # DNS may not list the new address yet
@@ -239,8 +244,8 @@ class ReplicaStartup:
 
     def _own_addr(self, listed: Sequence[str]) -> str | None:
         """Return the listed address at which this replica listens, if there is exactly one."""
-        own = {addr for addr in listed if self._peers.is_own(addr)}
-        return own.pop() if len(own) == 1 else None
+        own_addrs = {addr for addr in listed if self._peers.is_own(addr)}
+        return own_addrs.pop() if len(own_addrs) == 1 else None
 
     async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise."""
@@ -254,11 +259,11 @@ class ReplicaStartup:
                 decision = formation.step(survey, is_first=await self._is_first(survey, formation))
                 if not isinstance(decision, Wait):
                     self._first_survey = survey
-                    found = _find_run(survey, formation.own.run) or self._own_addr(addrs)
+                    own_addr = _find_run(survey, formation.own.run) or self._own_addr(addrs)
                     self._set_listed(
-                        found is not None or self._is_listed(formation.own.addr, addrs)
+                        own_addr is not None or self._is_listed(formation.own.addr, addrs)
                     )
-                    return decision, formation.own.addr or found
+                    return decision, formation.own.addr or own_addr
                 self._note_waiting(decision.reason)
                 await trio.sleep(pause)
                 pause = min(pause * 1.5, PAUSE_MAX_S)

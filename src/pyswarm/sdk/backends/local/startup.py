@@ -147,6 +147,6 @@ async def refresh_description(
                 latest = describe()
         known = node.machine.agent.description
         labels = {**latest.engine_labels, **check.labels(now)}
-        found = attrs.evolve(latest, engine_labels=labels, tls=known.tls)
-        if found != known and node.halted is None:
-            node.driver.post(FromExecutor(DescriptionChanged(found)))
+        description = attrs.evolve(latest, engine_labels=labels, tls=known.tls)
+        if description != known and node.halted is None:
+            node.driver.post(FromExecutor(DescriptionChanged(description)))
