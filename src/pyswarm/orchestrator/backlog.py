@@ -12,6 +12,9 @@ from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
+from pyswarm.model.policies import policy_of
+from pyswarm.store import Reader
+
 K = TypeVar("K", bound=Any)
 
 _PUSH_DIVISOR = 8
@@ -82,3 +85,48 @@ class Backlog(Generic[K]):
 
     def __iter__(self) -> Iterator[K]:
         return iter(sorted(self._keys))
+
+
+ServiceOrder = tuple[int, float, str, str]
+
+
+def service_order(view: Reader, service_id: str) -> ServiceOrder:
+    """Return the key by which services create their tasks: priority, age and name.
+
+    Tasks that do not fit into a turn are created later, and so queue later for room. The order must
+    therefore not depend on IDs, which are random.
+    """
+    if (service := view.service(service_id)) is None:
+        return (0, 0.0, "", service_id)
+    return (-policy_of(service.spec).priority, service.created_at, service.spec.name, service_id)
+
+
+class ServiceBacklog:
+    """A set of service IDs in :func:`service_order`. Add a service again when its spec changes."""
+
+    __slots__ = ("_keys", "_ordered", "_unread")
+
+    def __init__(self) -> None:
+        self._keys: dict[str, ServiceOrder] = {}
+        self._ordered: Backlog[ServiceOrder] = Backlog()
+        self._unread: dict[str, None] = {}
+
+    def add(self, service_id: str) -> None:
+        self._unread[service_id] = None
+
+    def discard(self, service_id: str) -> None:
+        self._unread.pop(service_id, None)
+        if (key := self._keys.pop(service_id, None)) is not None:
+            self._ordered.discard(key)
+
+    def first(self, view: Reader) -> str | None:
+        """Return the first service without removing it; None if there is none."""
+        for service_id in list(self._unread):
+            self.discard(service_id)
+            key = self._keys[service_id] = service_order(view, service_id)
+            self._ordered.add(key)
+        first = self._ordered.first() if self._keys else None
+        return None if first is None else first[-1]
+
+    def __bool__(self) -> bool:
+        return bool(self._keys or self._unread)

@@ -24,7 +24,7 @@ from pyswarm.env import Rng
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.approval import approved_service
-from pyswarm.orchestrator.backlog import Backlog
+from pyswarm.orchestrator.backlog import Backlog, service_order
 from pyswarm.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
@@ -86,7 +86,7 @@ class GlobalServices:
             for service_id in self._services:
                 self._nodes_of(service_id).add(node_id)
         self._nodes = {}
-        for service_id in sorted(self._pairs):
+        for service_id in sorted(self._pairs, key=lambda id: service_order(tx, id)):
             service = tx.service(service_id)
             if service is None or not is_global(service):
                 del self._pairs[service_id]

@@ -19,7 +19,7 @@ from pyswarm.env import Rng
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.specs import GlobalJob, ReplicatedJob
 from pyswarm.model.states import Availability, NodeState, TaskState
-from pyswarm.orchestrator.backlog import Backlog
+from pyswarm.orchestrator.backlog import Backlog, ServiceBacklog
 from pyswarm.orchestrator.fit import may_change_fit, meets_constraints
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.replicated import WRITES_PER_TASK
@@ -47,7 +47,7 @@ class Jobs:
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
-        self._due: Backlog[str] = Backlog()  # jobs to reconcile
+        self._due = ServiceBacklog()  # jobs to reconcile
         self._global: dict[str, None] = {}  # all global jobs
         # The state of jobs that were reconciled before. Any other job is read as a whole when due.
         self._runs: dict[str, Run] = {}  # replicated jobs
@@ -75,7 +75,7 @@ class Jobs:
             elif change.kind == "node" and may_change_fit(change.old, change.new):
                 for service_id in self._global:
                     self._queue_node(service_id, change.id)
-        while (due := self._due.first()) is not None:
+        while (due := self._due.first(tx)) is not None:
             service = tx.service(due)
             if service is not None and is_job(service) and not self._reconcile(tx, service, rng):
                 return

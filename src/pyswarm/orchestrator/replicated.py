@@ -20,7 +20,7 @@ from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Replicated as ReplicatedMode
 from pyswarm.model.states import TaskState, UpdateState
 from pyswarm.orchestrator.approval import approved_service
-from pyswarm.orchestrator.backlog import Backlog
+from pyswarm.orchestrator.backlog import ServiceBacklog
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
     is_replicated,
@@ -42,7 +42,7 @@ class Replicated:
     watches: frozenset[str] = frozenset({"service", "task"})
 
     def __init__(self) -> None:
-        self._dirty: Backlog[str] = Backlog()
+        self._dirty = ServiceBacklog()
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Replicated:
@@ -64,7 +64,7 @@ class Replicated:
                     self._dirty.add(change.new.id)
             elif change.kind == "task" and _may_kill_slot(tx, change):
                 self._dirty.add(change.old.service_id)
-        while tx.room > 0 and (service_id := self._dirty.first()) is not None:
+        while tx.room > 0 and (service_id := self._dirty.first(tx)) is not None:
             service = tx.service(service_id)
             done = service is None or not is_replicated(service) or _reconcile(tx, service, rng)
             if not done:

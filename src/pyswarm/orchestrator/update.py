@@ -34,6 +34,7 @@ from pyswarm.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
+from pyswarm.orchestrator.backlog import service_order
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
@@ -107,7 +108,7 @@ class Updates:
                 self._on_node(tx, change)
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
-        for service_id in sorted(self._due):
+        for service_id in sorted(self._due, key=lambda id: service_order(tx, id)):
             if tx.room <= 0:
                 return
             if self._reconcile_service(tx, service_id, now, rng):

@@ -21,7 +21,7 @@ from pyswarm.model.strings import printable_lines
 from pyswarm.model.value import since
 from pyswarm.notebook import table
 from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.filters import FILTERS, Filter
+from pyswarm.scheduler.filters import FILTERS, Filter, quantity
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import affinity
@@ -67,11 +67,13 @@ class Candidate:
     """The sum of the weights of the affinities that the node meets. It ranks after ``branches``."""
 
     def __str__(self) -> str:
-        spread = "".join(f"{number} tasks in {value!r}, " for value, number in self.branches)
+        spread = "".join(
+            f"{quantity(number, 'task')} in {value!r}, " for value, number in self.branches
+        )
         failed = f"{self.failures} recent failures, " if self.failures else ""
         spread += f"affinity {self.affinity}, " if self.affinity else ""
         mark = "*" if self.chosen else " "
-        tasks = f"{self.service_tasks} tasks of the service, {self.tasks} in all"
+        tasks = f"{quantity(self.service_tasks, 'task')} of the service, {self.tasks} in all"
         return f"{mark} {self.place}. {self.node}: {spread}{failed}{tasks}"
 
 
@@ -145,7 +147,7 @@ def show_rejections(rejections: Mapping[str, tuple[Rejected, ...]]) -> list[str]
     for name, rejected in rejections.items():
         lines += [f"  {name}: {node.missing}" for node in rejected[:SHOWN_MAX]]
         if len(rejected) > SHOWN_MAX:
-            lines.append(f"  {name}: and {len(rejected) - SHOWN_MAX} more nodes")
+            lines.append(f"  {name}: and {quantity(len(rejected) - SHOWN_MAX, 'more node')}")
     return lines
 
 

@@ -54,9 +54,14 @@ FilterFunction = Callable[[NodeInfo, TaskGroup], bool]
 """A filter as a function that returns whether the node can take one more task of the group."""
 
 
+def quantity(number: int, noun: str) -> str:
+    """Return a number with a regular noun, such as "1 task" or "2 more nodes"."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
 def counted(sentence: str, nodes: int) -> str:
     """Fill the placeholder of ``sentence`` with a number of nodes."""
-    return sentence.format("1 node" if nodes == 1 else f"{nodes} nodes")
+    return sentence.format(quantity(nodes, "node"))
 
 
 class ShapeFilter(ABC):
@@ -267,7 +272,8 @@ class MaxReplicasFilter:
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         number = group.count_on(node)
-        return f"{node.name} has {number} of at most {group.max_replicas} tasks of the service"
+        limit = quantity(group.max_replicas, "task")
+        return f"{node.name} has {number} of at most {limit} of the service"
 
 
 FILTERS: tuple[Filter, ...] = (

@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm.model.resources import NANO
 from pyswarm.model.states import Availability, NodeState, TaskState
+from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import level_of
@@ -63,7 +64,7 @@ def draw(infos: Collection[NodeInfo], names: Mapping[str, str], label: str) -> s
         row = f'<div style="display:flex;flex-wrap:wrap">{"".join(cards)}</div>'
         parts.append(f'<div style="{BOX}"><b>{escape(title)}</b>{row}</div>')
     if len(infos) > CARDS_MAX:
-        parts.append(f"<div>… and {len(infos) - CARDS_MAX} more nodes</div>")
+        parts.append(f"<div>… and {quantity(len(infos) - CARDS_MAX, 'more node')}</div>")
     return f'<div style="display:flex;flex-wrap:wrap;font-size:12px">{"".join(parts)}</div>'
 
 

@@ -1,9 +1,16 @@
-"""The backlog, compared with a set that is sorted on every query."""
+"""The order in which reconcilers take the work that does not fit into one turn."""
 
 from __future__ import annotations
 
+from random import Random
+
+import pytest
 from hypothesis import given, settings, strategies as st
 
+from orchestrator.harness import World, a_spec
+from pyswarm.machine import Reason
+from pyswarm.model import Global, JobStatus, Replicated, ReplicatedJob, Service
+from pyswarm.model.policies import PRIORITY
 from pyswarm.orchestrator.backlog import Backlog
 
 STEPS = st.one_of(
@@ -56,3 +63,25 @@ def test_popping_a_few_items_does_not_sort_the_rest() -> None:
         backlog.pop()
         backlog.add(Compared(20_000 + turn))
     assert Compared.count < 100 * 3 * 14, "some 14 levels, a few comparisons each"
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("mode", [Replicated(30), ReplicatedJob(30, 30), Global()])
+def test_services_create_tasks_by_priority_and_name_when_turns_are_full(mode, seed):
+    world = World(nodes=30, changes_max=40, twins=seed == 0, ingress=False)
+    names = ["urgent", "a", "b", "c"]
+
+    def create_all(tx):
+        for name, id in zip(names, Random(seed).sample("wxyz", 4), strict=True):
+            labels = {PRIORITY: "1"} if name == "urgent" else {}
+            job = JobStatus() if isinstance(mode, ReplicatedJob) else None
+            spec = a_spec(name, mode=mode, labels=labels)
+            tx.create(Service(id, spec, spec_version=1, job_status=job), Reason("test"))
+
+    world.turn(create_all)
+    for _ in range(20):
+        world.now += 0.001
+        world.turn()
+    created = [(task.created_at, task.service_name) for task in world.tasks()]
+    newest = [max(at for at, one in created if one == name) for name in names]
+    assert len(created) == 120 and newest == sorted(newest) and newest[0] < newest[-1]

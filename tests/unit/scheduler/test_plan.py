@@ -89,7 +89,7 @@ def test_explanation_of_a_placed_task_ranks_the_nodes() -> None:
     assert explained.node == "node-2" and explained.reason == "" and not explained.rejections
     shown = [(c.node, c.service_tasks, c.tasks, c.chosen) for c in explained.ranking]
     assert shown == [("node-2", 1, 1, True), ("node-3", 1, 1, False)]
-    assert "* 1. node-2: 1 tasks of the service, 1 in all" in str(explained)
+    assert "* 1. node-2: 1 task of the service, 1 in all" in str(explained)
 
 
 def test_the_ranking_is_of_the_best_five_and_the_node_itself() -> None:

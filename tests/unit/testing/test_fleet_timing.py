@@ -174,6 +174,9 @@ def test_a_fleet_that_no_swarm_can_repeat_is_refused():
     web = p.service("web", constraints=["node.id==a"])
     with pytest.raises(InvalidArgument, match="other IDs"):
         LocalSwarm.from_fleet(p.fleet([p.node("a")], [web]))
+    headless = p.fleet([p.node("a", role="manager"), p.node("b")]).settled().lose("a")
+    with pytest.raises(InvalidArgument, match="lose their quorum: 0 of 1 managers"):
+        LocalSwarm.from_fleet(headless.restore("a"))
     existing = p.fleet([p.node("a")], [p.service("web")]).settled().existing
     with pytest.raises(InvalidArgument, match="existing tasks"):
         LocalSwarm.from_fleet(p.fleet([p.node("a")], existing=existing))

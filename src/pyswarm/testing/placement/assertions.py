@@ -10,6 +10,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Task, replace
 from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
+from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.testing.placement.balance import balance_of
 from pyswarm.testing.placement.bounds import Bounds
@@ -257,7 +258,7 @@ def _why_not(answer: Plan, service: str, there: Sequence[str]) -> list[str]:
     lines = ["one more task there:"]
     for name in there[:SHOWN_MAX]:
         reason = rejected.get(infos[name].name)
-        tasks = infos[name].active_tasks
-        lines.append(f"  {reason}" if reason else f"  {name} could take one; it has {tasks} tasks")
+        tasks = quantity(infos[name].active_tasks, "task")
+        lines.append(f"  {reason}" if reason else f"  {name} could take one; it has {tasks}")
     more = len(there) - SHOWN_MAX
-    return [*lines, f"  and {more} more nodes"] if more > 0 else lines
+    return [*lines, f"  and {quantity(more, 'more node')}"] if more > 0 else lines

@@ -7,7 +7,7 @@ a swarm at rest, as it does in the fleet.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
 import attrs
@@ -33,6 +33,7 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.references import named, references, renamed, with_references
+from pyswarm.node.preview import quorum_warning
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler.constraint import parse_all
@@ -109,6 +110,7 @@ class Replay:
         self._fleet, self._images = fleet, images
         self._changes = fleet._wanted.changes()
         _check_repeatable(fleet, [spec for _, specs, _ in self._changes for spec in specs])
+        _check_quorum(self._changes)
         self._names = node_names(fleet.nodes)
         self._nodes = {self._names[node.id]: node for node in fleet.nodes}
         first = next(iter(self._changes[0][0]), None)
@@ -190,6 +192,18 @@ def _check_repeatable(fleet: Fleet, specs: Sequence[ServiceSpec]) -> None:
                     "swarm have other IDs and addresses than those of the fleet",
                     hint="use node.hostname or a label",
                 )
+
+
+def _check_quorum(changes: Iterable[tuple[Sequence[Node], object, object]]) -> None:
+    """Raise ``InvalidArgument`` if the managers would lose their quorum in one of the changes."""
+    nodes: dict[str, Node] = {}
+    for changed, _, _ in changes:
+        nodes |= {node.id: node for node in changed}
+        if warning := quorum_warning(nodes.values()):
+            raise InvalidArgument(
+                f"a swarm cannot repeat a fleet whose managers lose their quorum: {warning}",
+                hint="give the fleet more managers, or crash them after the swarm has started",
+            )
 
 
 def _is_global(spec: ServiceSpec) -> bool:

@@ -21,6 +21,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
 from pyswarm.node.preview import is_placed, missing_tasks, quorum_warning
 from pyswarm.scheduler import STRATEGIES
+from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
@@ -121,7 +122,7 @@ class Losses:
             best = self._reduced(smaller)
         if best and (self._is_undecided or self._is_spent()):
             what = "sets" if self._is_spent() else "orders of events after the loss"
-            text = f"there are too many {what} of {len(best) - 1} nodes to try them all"
+            text = f"there are too many {what} of {quantity(len(best) - 1, 'node')} to try them all"
             warnings.warn(f"a smaller weakest point may exist: {text}", stacklevel=3)
         return tuple(name for id, name in self._names.items() if id in best)
 
