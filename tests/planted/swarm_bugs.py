@@ -140,8 +140,8 @@ def obeys_a_former_manager(patch: Patch) -> None:
 def applies_a_request_twice(patch: Patch) -> None:
     """A request that comes again under its id is carried out again."""
 
-    def careless(tx: Any, work: Any) -> Any:
-        answer = yield from run(tx, attrs.evolve(work, request_id=""))
+    def careless(tx: Any, work: Any, *position: Any) -> Any:
+        answer = yield from run(tx, attrs.evolve(work, request_id=""), *position)
         return attrs.evolve(answer, work=work)
 
     run = turn._run

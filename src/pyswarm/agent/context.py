@@ -44,10 +44,12 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
         "PYSWARM_NODE_ID": node_id,
         "PYSWARM_NODE_HOSTNAME": hostname,
     }
-    for one in task.assigned_generic:
-        env[f"DOCKER_RESOURCE_{one.kind}".upper()] = ",".join(one.names) or str(one.count)
-        if one.thousandths:
-            env[f"PYSWARM_SHARE_{one.kind}".upper()] = show_amount(one.thousandths)
+    for resource in task.assigned_generic:
+        env[f"DOCKER_RESOURCE_{resource.kind}".upper()] = ",".join(resource.names) or str(
+            resource.count
+        )
+        if resource.thousandths:
+            env[f"PYSWARM_SHARE_{resource.kind}".upper()] = show_amount(resource.thousandths)
     addresses = [address for network in task.networks for address in network.addresses]
     if addresses:
         plain = [address.partition("/")[0] for address in addresses]
@@ -67,9 +69,17 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
 def own_addresses(task: Task) -> list[str]:
     """Return the addresses at which a task's peers reach it, without prefix lengths. Its address on
     the ingress network, which no peer can reach, counts only if it has no other."""
-    ids = [one.target for one in task.spec.networks]
-    own = [one for one in task.networks if one.addresses and one.network_id in ids]
-    return [address.partition("/")[0] for one in own or task.networks for address in one.addresses]
+    ids = [config.target for config in task.spec.networks]
+    own = [
+        attachment
+        for attachment in task.networks
+        if attachment.addresses and attachment.network_id in ids
+    ]
+    return [
+        address.partition("/")[0]
+        for attachment in own or task.networks
+        for address in attachment.addresses
+    ]
 
 
 def parse_environment(entries: Iterable[str]) -> dict[str, str]:

@@ -60,7 +60,11 @@ class Dependencies:
 
     def files_of(self, task: Task) -> tuple[FileSource, ...]:
         """Return the files that ``task`` needs. Raises :class:`TaskRejected` if one is missing."""
-        files = [self._file(one, task.id) for one in references(task.spec) if named(one).file]
+        files = [
+            self._file(reference, task.id)
+            for reference in references(task.spec)
+            if named(reference).file
+        ]
         return (*files, *self._credentials(task.id))
 
     def _credentials(self, task_id: str) -> Iterable[FileSource]:

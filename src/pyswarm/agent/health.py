@@ -73,7 +73,9 @@ def probe_failure(code: int, output: str) -> str:
     Of the output, only the last line is kept, where programs put the reason, without control codes.
     """
     lines = [one for line in TERMINAL_CODES.sub("", output).splitlines() if (one := line.strip())]
-    description = "".join(one if one.isprintable() else " " for one in "".join(lines[-1:]))
+    description = "".join(
+        character if character.isprintable() else " " for character in "".join(lines[-1:])
+    )
     description = description if len(description) <= LINE_MAX else f"{description[:LINE_MAX]}…"
     return ": ".join(
         filter(None, ("" if code == TIMEOUT_EXIT_CODE else f"exit code {code}", description))

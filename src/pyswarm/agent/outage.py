@@ -58,7 +58,7 @@ class Outage:
             return None
         self._warned += 1
         self._warn_at = now + backoff(WARN_AFTER_SECONDS, PAUSE_MAX_SECONDS, self._warned)
-        distrust = [one for one in self._problems.values() if one[1]]
+        distrust = [problem for problem in self._problems.values() if problem[1]]
         reason, untrusted = distrust[-1] if distrust else self._problems[self._last]
         self.warning = SessionMissing(now - self._since, tuple(self._asked), reason, untrusted)
         return self.warning

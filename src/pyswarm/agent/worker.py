@@ -215,7 +215,7 @@ class Worker:
         local = self._tasks.get(task_id)
         if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
             before = local.status
-            published = [one for one in before.ports if one.published_port]
+            published = [port for port in before.ports if port.published_port]
             local.status = attrs.evolve(before, ports=(*published, *ports))
             self._save_and_report(local, before, out)
         return out

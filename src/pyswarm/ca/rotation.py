@@ -100,7 +100,10 @@ def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) ->
     """Check that nodes which trust ``current`` accept ``to`` by this cross-signed certificate."""
     bridge, *rest = load_bundle(cross_signed_pem)
     is_one = not rest and is_ca(bridge) and Issuer.of(bridge) == to.issuer
-    if not (is_one and any(signed_by(bridge, one) for one in load_bundle(current.cert_pem))):
+    if not (
+        is_one
+        and any(signed_by(bridge, certificate) for certificate in load_bundle(current.cert_pem))
+    ):
         raise InvalidCertificate(
             "the cross-signed certificate is not the new root's certificate signed by the "
             "current root"

@@ -376,7 +376,7 @@ class Dispatcher:
 
     def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
         """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
-        found = [view.network(one.network_id) for one in node.attachments]
+        found = [view.network(attachment.network_id) for attachment in node.attachments]
         return (*[one for one in found if one is not None], *self._local_networks)
 
     def _current_trust(self, view: Reader) -> Trust:
@@ -415,13 +415,13 @@ def trust_of(view: Reader) -> Trust:
     """Return the root certificates by which nodes recognise their peers."""
     if not view.has_swarm:
         return Trust()
-    removed = tuple([one.node_id for one in view.swarm.revoked])
+    removed = tuple([revoked.node_id for revoked in view.swarm.revoked])
     return Trust(*view.swarm.root_ca.trusted, removed)
 
 
 def _node_local(view: Reader) -> tuple[Network, ...]:
     """Return the networks that each node provides itself, such as ``host`` and bridges."""
-    return tuple([one for one in view.networks() if one.is_node_local])
+    return tuple([network for network in view.networks() if network.is_node_local])
 
 
 def _down_message(node: Node) -> str:

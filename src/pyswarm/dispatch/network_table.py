@@ -63,13 +63,13 @@ def service_on(network_id: str, service: Service | None) -> NetworkService | Non
     """Return a service as tasks on this network see it; None if it is not there."""
     if service is None:
         return None
-    configs = [one for one in service.spec.task.networks if one.target == network_id]
+    configs = [config for config in service.spec.task.networks if config.target == network_id]
     if not configs:
         return None
     endpoint = service.endpoint
     vips = endpoint.virtual_ips if endpoint is not None else ()
-    addresses = [without_prefix(one.address) for one in vips if one.network_id == network_id]
-    aliases = tuple(dict.fromkeys([name for one in configs for name in one.aliases]))
+    addresses = [without_prefix(vip.address) for vip in vips if vip.network_id == network_id]
+    aliases = tuple(dict.fromkeys([name for config in configs for name in config.aliases]))
     ports = endpoint.ports if endpoint is not None else ()
     return NetworkService(service.id, service.spec.name, "".join(addresses[:1]), aliases, ports)
 
@@ -78,8 +78,8 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
     """Return a task as a member of this network; None before it has a node and after its end."""
     if task is None or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
         return None
-    for one in task.networks:
-        if one.network_id == network_id and one.addresses:
+    for attachment in task.networks:
+        if attachment.network_id == network_id and attachment.addresses:
             node = view.node(task.node_id)
             ports = tuple([port for port in task.port_status if not port.published_port])
             host, vxlan_port = tunnel_endpoint(node, view)
@@ -87,10 +87,12 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
                 task.id,
                 task.node_id,
                 host,
-                tuple(map(without_prefix, one.addresses)),
+                tuple(map(without_prefix, attachment.addresses)),
                 task.name,
                 task.service_id,
-                (*one.aliases, *task_host_names(task, node)) if task.takes_traffic else one.aliases,
+                (*attachment.aliases, *task_host_names(task, node))
+                if task.takes_traffic
+                else attachment.aliases,
                 task.takes_traffic,
                 ports,
                 traffic_addr(node) if ports and node is not None else "",
@@ -111,10 +113,10 @@ def task_host_names(task: Task, node: Node | None) -> list[str]:
 
 def node_on(network_id: str, node: Node | None, view: Reader) -> NetworkMember | None:
     """Return a node's load balancer as a member of this network."""
-    for one in node.attachments if node is not None else ():
-        if node is not None and one.network_id == network_id:
+    for attachment in node.attachments if node is not None else ():
+        if node is not None and attachment.network_id == network_id:
             host, port = tunnel_endpoint(node, view)
-            addresses = tuple(map(without_prefix, one.addresses))
+            addresses = tuple(map(without_prefix, attachment.addresses))
             found = NetworkMember(node.id, node.id, host, addresses, node.hostname, vxlan_port=port)
             network = view.network(network_id)
             if host and node.description and network is not None and network.is_encrypted:
@@ -159,12 +161,12 @@ class NetworkTable:
         old, new = change.old, change.new
         if change.kind == "task":
             both = (old.networks if old else ()) + (new.networks if new else ())
-            for id in dict.fromkeys([one.network_id for one in both]) if both else ():
+            for id in dict.fromkeys([attachment.network_id for attachment in both]) if both else ():
                 if id in self._nodes and task_on(id, old, view) != task_on(id, new, view):
                     self._note(id, "task", change.id)
         elif change.kind == "service":
             both = (old.spec.task.networks if old else ()) + (new.spec.task.networks if new else ())
-            for id in dict.fromkeys([one.target for one in both]) if both else ():
+            for id in dict.fromkeys([config.target for config in both]) if both else ():
                 if id in self._nodes and service_on(id, old) != service_on(id, new):
                     self._note(id, "service", change.id)
         elif change.kind == "node":
@@ -198,7 +200,7 @@ class NetworkTable:
 
     def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
         """Return the full network state for a node's new session."""
-        ids = [one.network_id for one in node.attachments]
+        ids = [attachment.network_id for attachment in node.attachments]
         return tuple(
             [self.full_state(id, view) for id in ids if node.id in self._nodes.get(id, {})]
         )
@@ -211,16 +213,17 @@ class NetworkTable:
         return found
 
     def _build_full_state(self, network_id: str, view: Reader) -> NetworkNews:
-        tasks = [task_on(network_id, one, view) for one in view.tasks_using_network(network_id)]
+        tasks = [task_on(network_id, task, view) for task in view.tasks_using_network(network_id)]
         nodes = [node_on(network_id, view.node(id), view) for id in self._nodes.get(network_id, {})]
         services = [
-            service_on(network_id, one) for one in view.services_using("network", network_id)
+            service_on(network_id, service)
+            for service in view.services_using("network", network_id)
         ]
         return NetworkNews(
             network_id,
             view.network(network_id),
-            services=tuple([one for one in services if one is not None]),
-            members=tuple([one for one in (*nodes, *tasks) if one is not None]),
+            services=tuple([service for service in services if service is not None]),
+            members=tuple([member for member in (*nodes, *tasks) if member is not None]),
             secret=secret_of(view.network(network_id), view),
         )
 
@@ -236,10 +239,10 @@ class NetworkTable:
         }
         return NetworkNews(
             network_id,
-            services=tuple([one for one in services.values() if one is not None]),
-            removed_services=tuple([id for id, one in services.items() if one is None]),
-            members=tuple([one for one in members.values() if one is not None]),
-            removed_members=tuple([id for id, one in members.items() if one is None]),
+            services=tuple([service for service in services.values() if service is not None]),
+            removed_services=tuple([id for id, service in services.items() if service is None]),
+            members=tuple([member for member in members.values() if member is not None]),
+            removed_members=tuple([id for id, member in members.items() if member is None]),
             secret=secret_of(view.network(network_id), view),
         )
 
@@ -262,9 +265,9 @@ class NetworkTable:
                 self._note(id, "node", node.id)
         if old is not None and (new is None or _has_moved(old, new, view)):
             for task in view.tasks_of_node(node.id):
-                for one in task.networks:
-                    if one.network_id in self._nodes:
-                        self._note(one.network_id, "task", task.id)
+                for attachment in task.networks:
+                    if attachment.network_id in self._nodes:
+                        self._note(attachment.network_id, "task", task.id)
 
     def _note(self, network_id: str, kind: str, id: str) -> None:
         self._full_states.pop(network_id, None)
@@ -281,7 +284,7 @@ def _has_moved(old: Node, new: Node, view: Reader) -> bool:
 
 def _networks(node: Node | None) -> list[str]:
     """Return the networks that a node has an address on."""
-    return [one.network_id for one in node.attachments] if node is not None else []
+    return [attachment.network_id for attachment in node.attachments] if node is not None else []
 
 
 def _ids_of_kind(kind: str, keys: Iterable[Key]) -> list[str]:

@@ -27,7 +27,7 @@ DependencyKey = tuple[str, str]
 
 def dependencies_of(task: Task) -> Iterator[DependencyKey]:
     """Yield the secrets, configs and credentials that the task's container refers to, in order."""
-    yield from (named(one)[:2] for one in references(task.spec))
+    yield from (named(reference)[:2] for reference in references(task.spec))
     if task.spec.container is not None and task.spec.container.registry_auth:
         yield "registry", task.id
 

@@ -23,7 +23,7 @@ PROXY_LABEL = "pyswarm.proxy_protocol"
 def ingress_ports(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
     """Return the ports that are open on every node."""
     return tuple(
-        [one for one in ports if one.publish_mode is PublishMode.INGRESS and one.published_port]
+        [port for port in ports if port.publish_mode is PublishMode.INGRESS and port.published_port]
     )
 
 

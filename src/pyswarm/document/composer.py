@@ -80,11 +80,11 @@ class Composer:
     def _error(self, node: Any, problem: str, hint: str = "") -> InvalidArgument:
         """Return the error for ``node``, which is about to be added."""
         at = ""
-        for one in self._open:
-            if isinstance(one.node, SequenceNode):
-                at += f"[{len(one.node)}]"
-            elif one.key is not None:
-                at += f".{one.key}"
+        for collection in self._open:
+            if isinstance(collection.node, SequenceNode):
+                at += f"[{len(collection.node)}]"
+            elif collection.key is not None:
+                at += f".{collection.key}"
         return refusal(self.file, node.line, problem, hint, at.removeprefix("."))
 
     def _start_document(self, _: Any) -> None:

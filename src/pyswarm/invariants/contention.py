@@ -117,7 +117,14 @@ class _Decisions:
         if self._policy(task).is_gang:  # it is placed as a whole, at the turn of its oldest slot
             siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
             turn = min(
-                [turn, *(self._queue_position(one) for one in siblings if one and _is_waiting(one))]
+                [
+                    turn,
+                    *(
+                        self._queue_position(other)
+                        for other in siblings
+                        if other and _is_waiting(other)
+                    ),
+                ]
             )
         for other in self._waiting:
             was = self._previous(other)
@@ -148,19 +155,23 @@ class _Decisions:
         if task.takes_over or self._policy(task).is_gang:
             return
         siblings = self._view.tasks_of_service(task.service_id)
-        recorded = {one for sibling in siblings for one in sibling.failures}
-        own = [one for one in task.failures if one.at + FAILURES_COUNT_S > self._commit.stamp]
-        if sum(one.node_id == task.node_id for one in own) < FAILURES_AVOIDED:
+        recorded = {failure for sibling in siblings for failure in sibling.failures}
+        own = [
+            failure
+            for failure in task.failures
+            if failure.at + FAILURES_COUNT_S > self._commit.stamp
+        ]
+        if sum(failure.node_id == task.node_id for failure in own) < FAILURES_AVOIDED:
             return
-        suspects = {one.node_id for one in recorded} | {one.node_id for one in siblings}
+        suspects = {failure.node_id for failure in recorded} | {other.node_id for other in siblings}
         for node in self._view.nodes():
             is_ready = (
                 node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
             )
             is_touched = any(t.id in self._before for t in self._view.tasks_of_node(node.id))
             is_set_aside = any(
-                node.id in (one.reserved_on, one.kept_room and one.kept_room.node_id)
-                for one in self._waiting
+                node.id in (task.reserved_on, task.kept_room and task.kept_room.node_id)
+                for task in self._waiting
             )
             if is_ready and not (node.id in suspects or is_touched or is_set_aside):
                 has_room = _cpus([*self._tasks_on(node.id), task]) <= self._capacity(node.id)
@@ -194,8 +205,10 @@ class _Decisions:
         is_outranked = any(
             policy_of(service.spec).priority > policy.priority for service in self._view.services()
         )
-        written = [one for one in self._tasks_on(task.node_id) if one.id in self._before]
-        is_shared = any(one.service_id == task.service_id and _is_active(one) for one in written)
+        written = [other for other in self._tasks_on(task.node_id) if other.id in self._before]
+        is_shared = any(
+            other.service_id == task.service_id and _is_active(other) for other in written
+        )
         is_drained = node.spec.availability is Availability.DRAIN
         if successor.kept_room is None and not (is_outranked or is_drained or is_shared):
             yield Violation("kept room", f"the slot of {task.name} has lost its room")
@@ -205,14 +218,16 @@ class _Decisions:
         if any(other.err != task.err for other in evicted if other is not None):
             # An earlier task in the queue chose its victims without knowing of the later one.
             return
-        kept = {one.kept_room.task_id for one in self._waiting if one.kept_room is not None}
-        staying = [one for one in self._tasks_on(task.node_id) if _is_active(one) or one.id in kept]
+        kept = {task.kept_room.task_id for task in self._waiting if task.kept_room is not None}
+        staying = [
+            other for other in self._tasks_on(task.node_id) if _is_active(other) or other.id in kept
+        ]
         higher = (
-            one
-            for one in self._waiting
-            if self._queue_position(one)[0] < self._queue_position(task)[0]
+            other
+            for other in self._waiting
+            if self._queue_position(other)[0] < self._queue_position(task)[0]
         )
-        coming = [one for one in higher if one.reserved_on == task.node_id]
+        coming = [other for other in higher if other.reserved_on == task.node_id]
         needed = _cpus([task, *staying, *coming]) + sum(self._kept_on(task.node_id).values())
         if coming and needed <= self._capacity(task.node_id):
             yield Violation("needless victim", f"{task.name} was {task.err}, which fits beside it")

@@ -47,10 +47,10 @@ class LockHistory:
 
     def _check_grant(self, lock: Lock) -> Iterator[Violation]:
         queue = list(self._queues[lock.name].values())
-        holders = [one for one in queue if one.token]
-        if len(holders) > min(one.limit for one in holders):
+        holders = [lock for lock in queue if lock.token]
+        if len(holders) > min(holder.limit for holder in holders):
             yield Violation("one holder", f"the store has {len(holders)} holders of {lock.name}")
-        elif overtaken := [one for one in queue[: queue.index(lock)] if not one.token]:
+        elif overtaken := [other for other in queue[: queue.index(lock)] if not other.token]:
             yield Violation("order of arrival", f"{lock.id} overtook {overtaken[0].id}")
         if lock.token <= (last := self._tokens.get(lock.name, 0)):
             yield Violation("growing tokens", f"{lock.name} has token {lock.token} after {last}")

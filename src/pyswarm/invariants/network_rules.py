@@ -59,7 +59,9 @@ class ForwardingRuleChecker:
                 continue
             received = self._view_of(host)
             forwards = {
-                (str(port.protocol), port.number): sorted([one.task_id for one in forward.targets])
+                (str(port.protocol), port.number): sorted(
+                    [target.task_id for target in forward.targets]
+                )
                 for port, forward in data_plane(received.traffic).items()
             }
             if difference := _difference(forwards, ports):
@@ -103,9 +105,9 @@ def _network_differences(
             [
                 without_prefix(address)
                 for task in tasks
-                for one in task.networks
-                if task.takes_traffic and one.network_id == network_id
-                for address in one.addresses
+                for attachment in task.networks
+                if task.takes_traffic and attachment.network_id == network_id
+                for address in attachment.addresses
             ]
         )
         if balances and sorted(balances[0].targets) != serving:

@@ -48,7 +48,9 @@ def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Vio
         return
     if taints := untolerated(node.spec.labels, policy.tolerations):
         yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
-    siblings = [one for one in view.tasks_of_service(service.id) if _is_active(one) and one.node_id]
+    siblings = [
+        other for other in view.tasks_of_service(service.id) if _is_active(other) and other.node_id
+    ]
     if len(siblings) < policy.gang_size:
         yield Violation(
             "gangs", f"{service.spec.name} got only {len(siblings)} of its tasks placed"
@@ -58,7 +60,7 @@ def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Vio
 def _check_sticky(
     view: Reader, commit: Commit, service: Service, task: Task
 ) -> Iterator[Violation]:
-    before = next((one.old for one in commit.changes if one.id == service.id), service)
+    before = next((change.old for change in commit.changes if change.id == service.id), service)
     homes = before.slot_nodes if before is not None and before.spec is service.spec else ()
     home = homes[task.slot - 1] if 0 < task.slot <= len(homes) else ""
     if home and home != task.node_id and view.node(home) is not None:

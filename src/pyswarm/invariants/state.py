@@ -297,22 +297,24 @@ def check_rebuilt_reconcilers(
     deadline, and do nothing.)
     """
     originals = list(live)
-    deadlines = [one.wake_at() for one in originals]
+    deadlines = [reconciler.wake_at() for reconciler in originals]
     if any(at is not None and at <= now for at in deadlines):
         return []
     tx = store.fork(now)
-    rebuilt = [type(one).rebuild(store, now) for one in originals]
-    Reconcilers((one, rng.child(type(one).__name__)) for one in rebuilt).run(tx, now)
+    rebuilt = [type(reconciler).rebuild(store, now) for reconciler in originals]
+    Reconcilers((reconciler, rng.child(type(reconciler).__name__)) for reconciler in rebuilt).run(
+        tx, now
+    )
     found = [
         Violation(
             "twins", f"a rebuilt reconciler writes {change.kind} {change.id}: {change.because}"
         )
         for change in tx.changes()
     ]
-    for one, at in zip(rebuilt, deadlines, strict=True):
-        rebuilt_at = one.wake_at()
+    for reconciler, at in zip(rebuilt, deadlines, strict=True):
+        rebuilt_at = reconciler.wake_at()
         if rebuilt_at is not None and (at is None or rebuilt_at < at) and not found:
-            name = type(one).__name__
+            name = type(reconciler).__name__
             found.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
     return found or _check_leaks(originals, rebuilt)
 

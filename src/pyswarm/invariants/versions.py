@@ -26,7 +26,9 @@ class OldVersionsCanRead:
             values: tuple[Any, ...] = (effect.message,)
         elif isinstance(effect, Published) and effect.commit is not None:
             reader = host
-            values = tuple([one.new for one in effect.commit.changes if one.new is not None])
+            values = tuple(
+                [change.new for change in effect.commit.changes if change.new is not None]
+            )
         else:
             return
         if reader is None or reader.format >= FORMAT:

@@ -50,14 +50,19 @@ class IpamDriver(Protocol):
 def granted_subnets(answer: object, request: SubnetRequest) -> tuple[IPAMConfig, ...]:
     """Return a driver's answer as configs. Raises ``InvalidArgument`` if it is not an answer."""
     listed = answer if isinstance(answer, list | tuple) else ()
-    configs = [IPAMConfig(one) if isinstance(one, str) else one for one in listed]
-    if not configs or not all(isinstance(one, IPAMConfig) and one.subnet for one in configs):
+    configs = [IPAMConfig(item) if isinstance(item, str) else item for item in listed]
+    if not configs or not all(
+        isinstance(config, IPAMConfig) and config.subnet for config in configs
+    ):
         raise InvalidArgument(f"allocate() returned {answer!r}, expected a list of subnets")
-    wanted = {one.subnet: one for one in request.requested if one.subnet}
+    wanted = {config.subnet: config for config in request.requested if config.subnet}
     for subnet in wanted:
-        if all(one.subnet != subnet for one in configs):
+        if all(config.subnet != subnet for config in configs):
             raise InvalidArgument(f"allocate() did not grant the requested subnet {subnet}")
     # A bare subnet keeps the gateway, range and reserved addresses that the user asked for.
     return tuple(
-        [wanted.get(one.subnet, one) if one == IPAMConfig(one.subnet) else one for one in configs]
+        [
+            wanted.get(config.subnet, config) if config == IPAMConfig(config.subnet) else config
+            for config in configs
+        ]
     )

@@ -115,7 +115,8 @@ class PortAllocator:
         with saved.decoding("PortAllocator", data) as fields:
             self = cls(journal=journal)
             self.restore(
-                PortLease(**(one | {"holder": Holder(**one["holder"])})) for one in fields["leased"]
+                PortLease(**(entry | {"holder": Holder(**entry["holder"])}))
+                for entry in fields["leased"]
             )
             for protocol, port in fields["next_from"].items():
                 self._serial(protocol).cursor = port

@@ -73,8 +73,8 @@ def join_parts(parts: Sequence[Assignments]) -> Assignments:
     traffic = [part.traffic for part in parts if part.traffic is not None]
     networks: dict[str, list[NetworkNews]] = {}
     for part in parts:
-        for one in part.networks:
-            networks.setdefault(one.network_id, []).append(one)
+        for update in part.networks:
+            networks.setdefault(update.network_id, []).append(update)
     whole: Assignments = attrs.evolve(
         _concatenated(parts),
         more=False,
@@ -128,7 +128,9 @@ def _part(message: Assignments, items: list[_Item], *, is_first: bool) -> Assign
         share(message, Assignments(message.session_id, 0, full=False)),
         traffic=share(traffic, Traffic()) if has_share(traffic) else None,
         networks=[
-            share(one, NetworkNews(one.network_id)) for one in message.networks if has_share(one)
+            share(update, NetworkNews(update.network_id))
+            for update in message.networks
+            if has_share(update)
         ],
     )
     return part
@@ -137,5 +139,5 @@ def _part(message: Assignments, items: list[_Item], *, is_first: bool) -> Assign
 def _concatenated(shares: Sequence[Any]) -> Any:
     """Return the first of ``shares``, with the items of all of them."""
     fields = _FIELDS[shares[0].__class__]
-    items = {field: [item for one in shares for item in getattr(one, field)] for field in fields}
+    items = {field: [item for part in shares for item in getattr(part, field)] for field in fields}
     return attrs.evolve(shares[0], **items)

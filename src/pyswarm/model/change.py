@@ -458,7 +458,7 @@ def _apply_option(
     kept = [item for item in present if form.key(item) not in removal_key]
     for item in added:
         key = form.key(item)
-        place = next((i for i, one in enumerate(kept) if form.key(one) == key), None)
+        place = next((i for i, entry in enumerate(kept) if form.key(entry) == key), None)
         if item in kept:
             continue
         if place is not None and form.replaces:
@@ -503,7 +503,7 @@ def _is_same_reference(item: Any, key: Any, present: list[Any]) -> bool:
     """Return whether a reference by name equals an existing one, which has an id too."""
     return isinstance(item, (SecretReference, ConfigReference)) and _normalized_reference(
         item, key
-    ) in [_normalized_reference(one, key) for one in present]
+    ) in [_normalized_reference(entry, key) for entry in present]
 
 
 def _normalized_reference(ref: Any, name: str) -> Any:

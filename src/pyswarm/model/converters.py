@@ -200,7 +200,7 @@ class _Scalar:
         self._form = _BYTES_IN_JSON if is_text else _SCALARS[base]
         self._base = base
         others = _ALSO_ACCEPTED.get(cls, ())
-        self._others = {one.__name__: one for one in others if one is not self._cls}
+        self._others = {cls.__name__: cls for cls in others if cls is not self._cls}
 
     def write(self, value: Any) -> Any:
         if type(value) in self._others.values():
@@ -307,7 +307,10 @@ class _Collection:
 
     def write(self, value: Any) -> Any:
         _expect(value, _COLLECTIONS, self._cls.__name__)
-        data = [call_at_step(f"[{i}]", one.write, item) for i, (one, item) in self._paired(value)]
+        data = [
+            call_at_step(f"[{i}]", converter.write, item)
+            for i, (converter, item) in self._paired(value)
+        ]
         if isinstance(value, set | frozenset) and self._format == "json":
             data.sort(key=lambda item: dumps(_plain(item)))  # equal sets must have equal JSON
         return _tagged_unless(self._cls, value, data)
@@ -315,7 +318,10 @@ class _Collection:
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
         _expect(data, list, self._cls.__name__)
-        items = [call_at_step(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
+        items = [
+            call_at_step(f"[{i}]", converter.read, item)
+            for i, (converter, item) in self._paired(data)
+        ]
         return _class_named(tag, _COLLECTIONS, self._cls)(items)
 
 
@@ -333,7 +339,10 @@ class _NamedTuple(_Collection):
         data = untag(data)[1]
         _expect(data, list, self._cls.__name__)
         return self._cls(
-            *[call_at_step(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
+            *[
+                call_at_step(f"[{i}]", converter.read, item)
+                for i, (converter, item) in self._paired(data)
+            ]
         )
 
 
@@ -460,14 +469,19 @@ class _Record:
     def _declared(self) -> list[tuple[str, str, Any, bool]]:
         if attrs.has(self._cls):
             return [
-                (one.name, one.alias, one.type or Any, one.default is attrs.NOTHING)
-                for one in attrs.fields(self._cls)
-                if one.init
+                (field.name, field.alias, field.type or Any, field.default is attrs.NOTHING)
+                for field in attrs.fields(self._cls)
+                if field.init
             ]
         return [
-            (one.name, one.name, Any, one.default is one.default_factory is dataclasses.MISSING)
-            for one in dataclasses.fields(self._cls)
-            if one.init
+            (
+                field.name,
+                field.name,
+                Any,
+                field.default is field.default_factory is dataclasses.MISSING,
+            )
+            for field in dataclasses.fields(self._cls)
+            if field.init
         ]
 
     def write(self, value: Any) -> Any:
@@ -646,7 +660,7 @@ class _Union:
 
     def write(self, value: Any) -> Any:
         errors = []
-        for cls, member in sorted(self._members, key=lambda one: one[0] is not type(value)):
+        for cls, member in sorted(self._members, key=lambda pair: pair[0] is not type(value)):
             try:
                 data = call_at_step("", member.write, value)
                 if not self._round_trips(data, value):
@@ -676,7 +690,7 @@ class _Union:
             return call_at_step("", self._generic_members[tag].read, plain)
         errors = []
         for cls, member in sorted(
-            self._members, key=lambda one: _union_rank(one[0], one[1], tag, plain)
+            self._members, key=lambda pair: _union_rank(pair[0], pair[1], tag, plain)
         ):
             try:
                 return call_at_step("", member.read, data)
@@ -706,7 +720,9 @@ def _union_rank(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int,
         return 1, 0
     if type(data) is dict and (isinstance(member, _Record) or is_model(cls)):
         names = (
-            [one.name for one in member.fields] if isinstance(member, _Record) else cls.model_fields
+            [field.name for field in member.fields]
+            if isinstance(member, _Record)
+            else cls.model_fields
         )
         return 3, len(data.keys() ^ set(names))
     if not tag and (cls is type(data) or cls is Literal):

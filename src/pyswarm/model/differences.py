@@ -94,7 +94,7 @@ def _content(path: str, old: Any, new: Any) -> Iterator[Difference]:
             )
         elif path == "env":
             yield from _entries(path, _variables(old), _variables(new))
-        elif any(type(one) in KEYS for one in (*old, *new)):
+        elif any(type(item) in KEYS for item in (*old, *new)):
             yield from _keyed(path, old, new)
         else:
             yield from _items(path, [*map(format_value, old)], [*map(format_value, new)])
@@ -103,7 +103,7 @@ def _content(path: str, old: Any, new: Any) -> Iterator[Difference]:
 
 
 def _variables(env: tuple[str, ...]) -> dict[str, str]:
-    return {name: value for name, _, value in (one.partition("=") for one in env)}
+    return {name: value for name, _, value in (entry.partition("=") for entry in env)}
 
 
 def _entries(path: str, old: dict[str, str], new: dict[str, str]) -> Iterator[Difference]:
@@ -128,8 +128,8 @@ KEYS: dict[type, Callable[[Any], Any]] = {
 
 
 def _keyed(path: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
-    before = {KEYS[type(one)](one): one for one in old}
-    after = {KEYS[type(one)](one): one for one in new}
+    before = {KEYS[type(entry)](entry): entry for entry in old}
+    after = {KEYS[type(entry)](entry): entry for entry in new}
     for key in dict.fromkeys([*before, *after]):
         was, now = before.get(key), after.get(key)
         if was is None or now is None or format_value(was) != format_value(now):
@@ -147,10 +147,10 @@ def _items(path: str, old: list[str], new: list[str]) -> Iterator[Difference]:
     gone, added = Counter(old) - Counter(new), Counter(new) - Counter(old)
     if not gone and not added:
         yield Difference(path, ", ".join(old), ", ".join(new))
-    for one in gone.elements():
-        yield Difference(path, old=one)
-    for one in added.elements():
-        yield Difference(path, new=one)
+    for entry in gone.elements():
+        yield Difference(path, old=entry)
+    for entry in added.elements():
+        yield Difference(path, new=entry)
 
 
 def format_value(value: Any) -> str:

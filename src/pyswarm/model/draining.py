@@ -26,7 +26,7 @@ def check_drain_order(spec: NodeSpec, before: NodeSpec, format: int) -> None:
     it.
     """
     order = spec.labels.get(DRAIN_ORDER)
-    words = [str(one) for one in UpdateOrder]
+    words = [str(order) for order in UpdateOrder]
     if order is not None and order not in words:
         raise InvalidArgument(f"{DRAIN_ORDER}: expected {' or '.join(words)}, not {order!r}")
     is_new = order != before.labels.get(DRAIN_ORDER)

@@ -125,7 +125,7 @@ def _newer_set_fields(content: Any, format: int) -> Iterator[str]:
 def _newer_fields(cls: type, format: int) -> tuple[tuple[str, Any], ...]:
     """Return the fields newer than ``format``, with their defaults."""
     fields = attrs.fields(cast("Any", cls))
-    return tuple([(one.name, one.default) for one in fields if _since(one) > format])
+    return tuple([(field.name, field.default) for field in fields if _since(field) > format])
 
 
 @cache

@@ -34,4 +34,4 @@ def auto_order(endpoint: EndpointSpec | None, *, has_node_limit: bool = False) -
 def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
     """Return the ports in a task's ``port_status`` that its node publishes. The others have no
     published port: there the task listens in the network that it shares with its host."""
-    return tuple([one for one in ports if one.published_port])
+    return tuple([port for port in ports if port.published_port])

@@ -229,7 +229,7 @@ def _endpoint(spec: ServiceSpec, options: Options, key: str) -> EndpointSpec | N
     current = spec.endpoint
     listed = tuple(_elements("ports", options.get("ports", current.ports if current else ())))
     check_port_count(listed)
-    ports = [port for one in listed for port in parse_ports(one)]
+    ports = [port for item in listed for port in parse_ports(item)]
     mode = options.get("endpoint_mode", current.mode if current else None)
     if mode is None and not ports:
         return None

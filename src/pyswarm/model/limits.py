@@ -245,7 +245,7 @@ def _service_amounts(spec: ServiceSpec) -> Iterator[tuple[Limit, float]]:
         yield PORTS, len(spec.endpoint.ports)
     if task.networks:
         yield NETWORKS, len(task.networks)
-        yield ALIAS_CHARACTERS, sum(len(" ".join(one.aliases)) for one in task.networks)
+        yield ALIAS_CHARACTERS, sum(len(" ".join(config.aliases)) for config in task.networks)
     if task.log_driver is not None:
         yield LOG_DRIVER_BYTES, size_of(task.log_driver)
     yield CONSTRAINTS, len(placement.constraints)

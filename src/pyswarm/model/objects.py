@@ -277,18 +277,19 @@ class Task(Serializable):
     move_to: str = attrs.field(default="", metadata=since(2))
     """The node to which a rebalance moves the task."""
     queued_at: float = attrs.field(default=0.0, metadata=since(4))
-    """When the slot first asked for room, if this task replaces another one; otherwise 0."""
+    """When the slot first waited for a node, if this task replaces another one; otherwise 0."""
     kept_room: KeptRoom | None = attrs.field(default=None, metadata=since(4))
-    """The room that the slot keeps until this task has a node."""
+    """The resources that the slot keeps reserved until this task has a node."""
     reserved_on: str = attrs.field(default="", metadata=since(4))
-    """The node on which the scheduler has reserved room for this task, which still waits."""
+    """The node on which the scheduler has reserved resources for this task, which is still
+    pending."""
 
     @property
     def name(self) -> str:
         """``service.slot.id``, or ``service.node.id`` for a global service. The network attachment
         of a stand-alone container has the container's name."""
         if self.spec.attachment is not None:
-            return next((name for one in self.spec.networks for name in one.aliases), self.id)
+            return next((name for config in self.spec.networks for name in config.aliases), self.id)
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
 
     @property
@@ -683,7 +684,7 @@ class Lock(Serializable):
     updated_at: float = 0.0
     """When it last changed, in seconds since the epoch."""
     limit: int = attrs.field(default=1, metadata=since(4))
-    """The most holders, itself included, with which this caller shares the lock."""
+    """The maximum number of holders, itself included, with which this caller shares the lock."""
 
     @property
     def is_held(self) -> bool:

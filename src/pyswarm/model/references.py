@@ -77,7 +77,7 @@ def with_container(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
 def with_networks(spec: ServiceSpec, target_of: Callable[[str], str]) -> ServiceSpec:
     """Return ``spec`` with ``target_of(target)`` for each network: from names to ids, or back."""
     old = spec.task.networks
-    networks = tuple([attrs.evolve(one, target=target_of(one.target)) for one in old])
+    networks = tuple([attrs.evolve(config, target=target_of(config.target)) for config in old])
     if networks == old:
         return spec
     return attrs.evolve(spec, task=attrs.evolve(spec.task, networks=networks))
@@ -89,8 +89,8 @@ def with_references(spec: TaskSpec, change: Callable[[Any], Any]) -> TaskSpec:
     container = spec.container
     if container is None:
         return spec
-    secrets = tuple([change(one) for one in container.secrets])
-    configs = tuple([change(one) for one in container.configs])
+    secrets = tuple([change(reference) for reference in container.secrets])
+    configs = tuple([change(reference) for reference in container.configs])
     if secrets == container.secrets and configs == container.configs:
         return spec
     privileges = container.privileges

@@ -42,7 +42,7 @@ class ReplicaPolicy:
         )
 
 
-def policy_in(description: NodeDescription | None) -> ReplicaPolicy | None:
+def replica_policy(description: NodeDescription | None) -> ReplicaPolicy | None:
     """Return the policy that a node reports, or None if ``Cluster.form`` did not start it."""
     label = description.engine_labels.get(REPLICA_LABEL) if description is not None else None
     return _parse(label) if label else None
@@ -66,7 +66,7 @@ def _parse(label: str) -> ReplicaPolicy | None:
 
 def is_replica(node: Node | None) -> bool:
     """Return whether ``Cluster.form`` started a node."""
-    return node is not None and policy_in(node.description) is not None
+    return node is not None and replica_policy(node.description) is not None
 
 
 def has_stopped(node: Node) -> bool:

@@ -63,7 +63,7 @@ def is_record(cls: Any) -> bool:
 def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = None) -> None:
     """Raise ``ConversionError`` unless ``back`` is equal to ``value`` and of the same type, at
     every depth. Values whose class is ``exempt`` are not compared."""
-    cls = type(value)
+    cls: type = type(value)
     if cls is not type(back):
         if exempt is not None and exempt(cls):
             return

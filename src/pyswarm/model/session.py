@@ -17,7 +17,7 @@ from pyswarm.model.value import since, value
 OVERLAY_LABEL = "pyswarm.overlay"
 """The engine label of nodes that have overlay networking."""
 
-# the label of other nodes; its value says what they lack
+# The engine label of nodes without overlay networking. Its value says what they lack.
 NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"
 
 TUNNEL_LABEL = "pyswarm.overlay.key"
@@ -49,7 +49,8 @@ class Trust:
     as_of: tuple[float, int] = (0.0, 0)
 
     def told(self, news: Trust) -> Trust:
-        """Return the newer of the two, because a deposed leader's message may arrive late."""
+        """Return the newer of this value and ``news``, because a deposed leader's message may
+        arrive late."""
         return news if news.as_of >= self.as_of else self
 
 
@@ -91,7 +92,8 @@ class Dependency:
 @value
 @attrs.frozen(weakref_slot=False)
 class OpenSession:
-    """Agent: request a session. ``session_id`` is that of the last one, or "" the first time."""
+    """An agent's request for a session. ``session_id`` is that of its last session, or "" the first
+    time."""
 
     session_id: str
     description: NodeDescription
@@ -100,8 +102,8 @@ class OpenSession:
 @value
 @attrs.frozen(weakref_slot=False)
 class Heartbeat:
-    """Agent: a sign of life. While assignments arrive in parts, ``received`` is the sequence number
-    of the last part, and asks for the next one."""
+    """An agent's heartbeat. While assignments arrive in parts, ``received`` is the sequence number
+    of the last part, and requests the next one."""
 
     session_id: str
     received: int = attrs.field(default=0, metadata=since(3))
@@ -110,7 +112,8 @@ class Heartbeat:
 @value
 @attrs.frozen(weakref_slot=False)
 class ReportStatus:
-    """Agent: new task statuses, the latest of each task; at most 1024 in a message."""
+    """An agent's report of the latest status of each changed task, with at most 1024 in a
+    message."""
 
     session_id: str
     sequence: int
@@ -120,7 +123,8 @@ class ReportStatus:
 @value
 @attrs.frozen(weakref_slot=False)
 class SessionOpened:
-    """Leader: the session is open. ``networks`` are those that the node is attached to."""
+    """The leader's confirmation that a session is open. ``networks`` are those that the node is
+    attached to."""
 
     session_id: str
     period: float
@@ -129,13 +133,14 @@ class SessionOpened:
     trust: Trust = Trust()
     networks: tuple[Network, ...] = ()
     leader_format: int = attrs.field(default=0, metadata=since(4))
-    """The format of the leader's version, which tells the messages that it accepts."""
+    """The format of the leader's version, which determines the messages that it accepts."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class SessionRefused:
-    """The session is refused or has ended: ask ``leader_addr`` if it is given, else any manager."""
+    """A refusal of a session, or the notice that it has ended. The agent then asks ``leader_addr``
+    if it is given, and otherwise any manager."""
 
     session_id: str
     code: str
@@ -146,8 +151,9 @@ class SessionRefused:
 @value
 @attrs.frozen(weakref_slot=False)
 class HeartbeatAnswer:
-    """``sequence`` is that of the last assignments sent, ``changes`` the number of the last
-    ``SessionChanged``. An agent that lacks either has lost a message and opens a new session."""
+    """The leader's answer to a heartbeat. ``sequence`` is that of the last assignments sent, and
+    ``changes`` is the number of the last ``SessionChanged``. An agent that lacks either has lost a
+    message, and opens a new session."""
 
     session_id: str
     period: float
@@ -172,7 +178,7 @@ class SessionChanged:
 @value
 @attrs.frozen(weakref_slot=False)
 class Frontend:
-    """A service with ports that every node publishes. ``proxy_protocol``: its tasks get the
+    """A service with ports that every node publishes. With ``proxy_protocol``, its tasks get the
     client's address by PROXY protocol v2."""
 
     service_id: str
@@ -218,7 +224,7 @@ class NetworkService:
     ports: tuple[PortConfig, ...] = ()
 
 
-WIDE = "*"  # the name of a port of a :class:`NetworkMember` that listens there at all addresses
+WIDE = "*"  # The name that marks a :class:`NetworkMember`'s port as listening at all addresses.
 
 
 @value
@@ -255,10 +261,11 @@ def is_loopback(host: str) -> bool:
 @value
 @attrs.frozen(weakref_slot=False)
 class NetworkNews:
-    """The state of a network for the nodes whose tasks use it: all of it, or the changes.
+    """An update about one network for the nodes whose tasks use it: its full state, or the changes.
 
-    ``network`` is set if this is all of it. ``is_gone``: no task here uses it any more. ``secret``
-    is the one that all nodes of an encrypted network share at present.
+    ``network`` is set if the update has the full state. ``is_gone`` means that no task on the
+    receiving node uses the network any more. ``secret`` is the current shared secret of an
+    encrypted network.
     """
 
     network_id: str

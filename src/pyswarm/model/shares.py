@@ -51,13 +51,17 @@ def show_amount(thousandths: int) -> str:
 
 def check_shares(reserved: Sequence[GenericResource]) -> None:
     """Raise ``InvalidArgument`` for a share that is out of range, or not alone in its kind."""
-    for share in (one for one in reserved if one.thousandths):
+    for share in (resource for resource in reserved if resource.thousandths):
         if not 0 < share.thousandths < UNIT:
             raise InvalidArgument(
                 f"a share of {shown(share.kind)} must be from 1 to {UNIT - 1} thousandths, "
                 f"not {share.thousandths}"
             )
-        if share.count or share.names or sum(one.kind == share.kind for one in reserved) > 1:
+        if (
+            share.count
+            or share.names
+            or sum(resource.kind == share.kind for resource in reserved) > 1
+        ):
             raise InvalidArgument(
                 f"the service reserves a share of {shown(share.kind)}, and more of the same kind",
                 hint="reserve either whole units or a share of one unit",
@@ -75,21 +79,29 @@ def shares_from_labels(spec: ServiceSpec) -> ServiceSpec:
         return spec
     kinds = [share.kind for share in shares]
     reserved = spec.task.resources.reservations.generic
-    kept = [one for one in reserved if not (one.thousandths and one.kind in kinds)]
+    kept = [
+        resource for resource in reserved if not (resource.thousandths and resource.kind in kinds)
+    ]
     check_shares([*kept, *shares])
     labels = {key: text for key, text in spec.labels.items() if not _is_share_label(key)}
-    return _with(spec, sorted([*kept, *shares], key=lambda one: one.kind), labels)
+    return _with(spec, sorted([*kept, *shares], key=lambda resource: resource.kind), labels)
 
 
 def shares_as_labels(spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with labels in place of its shares, as Docker's formats need it."""
     reserved = spec.task.resources.reservations.generic
     labels = {
-        SHARE_PREFIX + one.kind: show_amount(one.thousandths) for one in reserved if one.thousandths
+        SHARE_PREFIX + resource.kind: show_amount(resource.thousandths)
+        for resource in reserved
+        if resource.thousandths
     }
     if not labels:
         return spec
-    return _with(spec, (one for one in reserved if not one.thousandths), {**spec.labels, **labels})
+    return _with(
+        spec,
+        (resource for resource in reserved if not resource.thousandths),
+        {**spec.labels, **labels},
+    )
 
 
 def _is_share_label(key: str) -> bool:

@@ -29,7 +29,7 @@ def trimmed(given: T) -> T:
     if isinstance(given, str):
         result = given.strip()
     elif type(given) in (list, tuple):
-        result = type(given)(trimmed(one) for one in given)  # type: ignore[call-arg, attr-defined]
+        result = type(given)(trimmed(item) for item in given)  # type: ignore[call-arg, attr-defined]
     return result  # type: ignore[no-any-return]
 
 

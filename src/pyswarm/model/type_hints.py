@@ -41,13 +41,15 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature | None:
 
 def field_hints(hint: Any) -> dict[str, Any]:
     """Return the annotations of a class and its bases. For ``Box[int]``, ``T`` becomes ``int``."""
-    return {name: _with_self(one, hint) for name, one in _inherited_hints(hint).items()}
+    return {
+        name: _with_self(annotation, hint) for name, annotation in _inherited_hints(hint).items()
+    }
 
 
 def _with_self(hint: Any, cls: Any) -> Any:
     if hint is typing.Self:
         return cls
-    arguments = tuple(_with_self(one, cls) for one in get_args(hint))
+    arguments = tuple(_with_self(argument, cls) for argument in get_args(hint))
     if arguments == get_args(hint):
         return hint
     origin: Any = typing.Union if isinstance(hint, UnionType) else get_origin(hint)
@@ -62,11 +64,11 @@ def _inherited_hints(hint: Any) -> dict[str, Any]:
     for base in reversed(cls.__bases__):
         hints |= _inherited_hints(bases.get(base, base))
     names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
-    local = {name: one for name, one in vars(cls).items() if isinstance(one, type)}
+    local = {name: member for name, member in vars(cls).items() if isinstance(member, type)}
     local |= {one.__name__: one for one in (cls, *getattr(cls, "__type_params__", ()))}
     for name, annotation in inspect.get_annotations(cls, **_ANNOTATION_OPTIONS).items():
         hints[name] = evaluate(annotation, names, local)
-    return {name: substitute(one, bound) for name, one in hints.items()}
+    return {name: substitute(annotation, bound) for name, annotation in hints.items()}
 
 
 def evaluate(
@@ -91,5 +93,5 @@ def substitute(hint: Any, bound: Mapping[Any, Any]) -> Any:
     if isinstance(hint, TypeVar):
         return bound.get(hint, hint)
     if bound and get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
-        return hint[tuple(bound.get(one, one) for one in variables)]
+        return hint[tuple(bound.get(variable, variable) for variable in variables)]
     return hint

@@ -170,11 +170,11 @@ def _equality(cls: Any) -> Callable[[Any, Any], Any]:
     """Generate ``__eq__``. Unlike that of attrs, it does not look into parts that both values
     share, and most parts are shared: defaults, and all that a changed copy has kept."""
     tests = [
-        f"a.{one.name} == b.{one.name}"
-        if one.type in _QUICK.values()
-        else f"(a.{one.name} is b.{one.name} or a.{one.name} == b.{one.name})"
-        for one in attrs.fields(cls)
-        if one.eq
+        f"a.{field.name} == b.{field.name}"
+        if field.type in _QUICK.values()
+        else f"(a.{field.name} is b.{field.name} or a.{field.name} == b.{field.name})"
+        for field in attrs.fields(cls)
+        if field.eq
     ]
     body = [
         "if b.__class__ is not a.__class__: return NotImplemented",

@@ -35,7 +35,7 @@ class Asker:
     @classmethod
     def of(cls, task: Task, *, on_loopback: bool = False) -> Asker:
         """Return the asker for a task, on its networks."""
-        return cls(tuple([one.network_id for one in task.networks]), on_loopback)
+        return cls(tuple([attachment.network_id for attachment in task.networks]), on_loopback)
 
 
 @attrs.frozen
@@ -76,7 +76,7 @@ def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer |
         found = _host(names, asker, wanted)
     if found is None or kind == "ANY":
         return found
-    records = tuple([one for one in found.records if one.kind == kind])
+    records = tuple([record for record in found.records if record.kind == kind])
     return Answer(records, found.more if records else (), found.exists)
 
 
@@ -84,9 +84,11 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
     holders = names.find(asker.networks, name)
     if not holders and name.startswith(TASKS):
         services = names.find(asker.networks, name.removeprefix(TASKS))
-        if not any(isinstance(one.member_or_service, NetworkService) for one in services):
+        if not any(isinstance(service.member_or_service, NetworkService) for service in services):
             return None
-        holders = [NameOwner(one.network, task) for one in services for task in one.tasks]
+        holders = [
+            NameOwner(service.network, task) for service in services for task in service.tasks
+        ]
     elif not holders:
         return None
     return Answer(tuple(_addresses(asker, name, holders)))
@@ -94,12 +96,12 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
 
 def _addresses(asker: Asker, name: str, holders: Iterable[NameOwner]) -> list[Record]:
     found: dict[str, None] = {}
-    for one in holders:
-        for address in one.addresses:
-            local = loopback_of(one.network.network, address) if asker.on_loopback else address
+    for owner in holders:
+        for address in owner.addresses:
+            local = loopback_of(owner.network.network, address) if asker.on_loopback else address
             if local:
                 found[local] = None
-    return [Record(name, "AAAA" if ":" in one else "A", one) for one in found]
+    return [Record(name, "AAAA" if ":" in address else "A", address) for address in found]
 
 
 def _port(names: Names, asker: Asker, name: str) -> Answer | None:
@@ -125,7 +127,7 @@ def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     assert isinstance(service.member_or_service, NetworkService)
     if service.member_or_service.address and not name.startswith(TASKS):
         return [(name, service)]
-    return [(one.name.lower(), NameOwner(service.network, one)) for one in service.tasks]
+    return [(task.name.lower(), NameOwner(service.network, task)) for task in service.tasks]
 
 
 def _owner(names: Names, asker: Asker, name: str) -> Answer | None:
@@ -136,7 +138,9 @@ def _owner(names: Names, asker: Asker, name: str) -> Answer | None:
         return Answer((Record(name, "PTR", found[0].name),))
     address = address_of(name)
     views = [names.view.networks[id] for id in asker.networks if id in names.view.networks]
-    subnets = [ip_network(one.subnet, strict=False) for view in views for one in view.network.ipam]
+    subnets = [
+        ip_network(config.subnet, strict=False) for view in views for config in view.network.ipam
+    ]
     is_ours = bool(address) and any(ip_address(address) in subnet for subnet in subnets)
     return Answer(exists=False) if is_ours else None
 
@@ -148,7 +152,7 @@ def address_of(reverse_name: str) -> str:
             octets = reverse_name.removesuffix(REVERSE[0]).split(".")
             return str(ip_address(".".join(reversed(octets))))
         digits = reverse_name.removesuffix(REVERSE[1]).split(".")
-        if len(digits) == 32 and all(len(one) == 1 for one in digits):
+        if len(digits) == 32 and all(len(digit) == 1 for digit in digits):
             return str(ip_address(int("".join(reversed(digits)), 16)))
     except ValueError:
         pass

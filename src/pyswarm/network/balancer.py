@@ -35,7 +35,7 @@ class Balancer:
 
     def use(self, targets: Iterable[Target]) -> None:
         """Choose among these targets from now on. Existing connections stay."""
-        wanted = {one.task_id: one for one in targets}
+        wanted = {target.task_id: target for target in targets}
         order = [id for id in self._targets if id in wanted]
         for id in wanted:
             if id not in self._targets:
@@ -60,7 +60,10 @@ class Balancer:
         if nodes := self._node_cooldowns:
             for id in [id for id, until in nodes.items() if until <= now]:
                 del nodes[id]
-            resting = {*resting, *(id for id, one in self._targets.items() if one.node_id in nodes)}
+            resting = {
+                *resting,
+                *(id for id, target in self._targets.items() if target.node_id in nodes),
+            }
         best, fewest = self._best(without, resting)
         if best is None and resting:
             best, fewest = self._best(without, ())

@@ -63,9 +63,11 @@ def _forwards(frontend: Frontend, backends: Iterable[Backend]) -> Iterable[tuple
     for port in frontend.ports:
         if port.protocol is Protocol.SCTP:
             continue  # the routing mesh does not forward SCTP
-        found = [(one, target_port(one, port)) for one in backends]
+        found = [(backend, target_port(backend, port)) for backend in backends]
         targets = [
-            Target(one.task_id, one.node_id, one.addr, number) for one, number in found if number
+            Target(backend.task_id, backend.node_id, backend.addr, number)
+            for backend, number in found
+            if number
         ]
         yield (
             Port(str(port.protocol), port.published_port),

@@ -89,12 +89,12 @@ class HostsTable:
         def look_up(task: NetworkMember) -> list[str]:
             return cache.setdefault(task.id, self._visible(owner.network, task.addresses))
 
-        return [one for task in owner.tasks for one in cache.get(task.id) or look_up(task)]
+        return [address for task in owner.tasks for address in cache.get(task.id) or look_up(task)]
 
     def _visible(self, network: NetworkView, addresses: Iterable[str]) -> list[str]:
-        found = [one for one in addresses if ":" not in one]
+        found = [address for address in addresses if ":" not in address]
         if self._asker.on_loopback:
-            return [loopback_of(network.network, one) for one in found]
+            return [loopback_of(network.network, address) for address in found]
         return found
 
 

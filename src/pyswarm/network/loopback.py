@@ -22,7 +22,7 @@ _subnet = lru_cache(maxsize=256)(ip_network)  # parsing it again for each addres
 
 def loopback_of(network: Network, address: str) -> str:
     """Return the loopback address for an IPv4 address of ``network``, or "" for IPv6."""
-    return _loopback_of(network.id, tuple(one.subnet for one in network.ipam), address)
+    return _loopback_of(network.id, tuple(config.subnet for config in network.ipam), address)
 
 
 @lru_cache(maxsize=4096)  # names, listeners and probes each need the addresses of all tasks
@@ -31,7 +31,7 @@ def _loopback_of(network_id: str, cidrs: tuple[str, ...], address: str) -> str:
     if found.version == 6:
         return ""
     subnets = (_subnet(cidr, strict=False) for cidr in cidrs)
-    prefix = max((one.prefixlen for one in subnets if found in one), default=0)
+    prefix = max((subnet.prefixlen for subnet in subnets if found in subnet), default=0)
     own = (1 << min(32 - prefix, BITS)) - 1
     number = crc32(network_id.encode()) >> (32 - BITS)
     return str(IPv4Address(FIRST + (number & ~own | int(found) & own)))

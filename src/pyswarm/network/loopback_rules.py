@@ -39,7 +39,10 @@ def listener_rules(
     through listeners at loopback addresses.
     """
     wanted = view.subjects() if subjects is None else subjects
-    return {one: _listeners(view.networks.get(one[0]), node_id, one, zone) for one in wanted}
+    return {
+        subject: _listeners(view.networks.get(subject[0]), node_id, subject, zone)
+        for subject in wanted
+    }
 
 
 def _listeners(

@@ -49,14 +49,14 @@ class NameOwner:
         if isinstance(self.member_or_service, NetworkMember):
             return [self.member_or_service]
         found = self.network.tasks_of(self.member_or_service.service_id)
-        return self.network.reached([one for one in found if one.takes_traffic])
+        return self.network.reached([task for task in found if task.takes_traffic])
 
     @property
     def addresses(self) -> list[str]:
         """The addresses that the name resolves to: a service's virtual IP, else its tasks'."""
         if isinstance(self.member_or_service, NetworkService) and self.member_or_service.address:
             return [self.member_or_service.address]
-        return [address for one in self.tasks for address in one.addresses]
+        return [address for task in self.tasks for address in task.addresses]
 
 
 class Names:
@@ -79,16 +79,16 @@ class Names:
         ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
         having = (self._owners_of(id, name) for id in networks)
-        found = next((one for one in having if one), ())
+        found = next((subjects for subjects in having if subjects), ())
         if not found:
             for id in networks:
                 network = self.view.networks.get(id)
                 end = f".{network.network.spec.name.lower()}" if network is not None else ""
                 if end and name.endswith(end):
                     found = found or self._owners_of(id, name.removesuffix(end))
-        chosen = [one for one in found if one[1] == "service"] or found
-        holders = [self._holder(one) for one in chosen]
-        return [one for one in holders if one is not None]
+        chosen = [subject for subject in found if subject[1] == "service"] or found
+        holders = [self._holder(subject) for subject in chosen]
+        return [owner for owner in holders if owner is not None]
 
     def has(self, networks: Iterable[str], name: str) -> bool:
         """Return whether ``name`` exists, exactly as it is written, on one of these networks."""
@@ -147,7 +147,7 @@ def _names_of(holder: NameOwner) -> tuple[str, ...]:
         return ()  # a node's load balancer has no name
     else:
         addresses = who.addresses
-    names = [one.lower().rstrip(".") for one in (who.name, *who.aliases)]
-    local = [loopback_of(holder.network.network, one) for one in addresses]
-    names += [ip_address(one).reverse_pointer for one in (*addresses, *local) if one]
-    return tuple(dict.fromkeys([one for one in names if one]))
+    names = [name.lower().rstrip(".") for name in (who.name, *who.aliases)]
+    local = [loopback_of(holder.network.network, address) for address in addresses]
+    names += [ip_address(address).reverse_pointer for address in (*addresses, *local) if address]
+    return tuple(dict.fromkeys([name for name in names if name]))

@@ -120,10 +120,10 @@ def overlay_rules(
     """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
     has an empty tuple. Without ``encrypts`` there are no rules for encrypted networks."""
     found: dict[Subject, tuple[Rule, ...]] = {}
-    for one in view.subjects() if subjects is None else subjects:
-        network = view.networks.get(one[0])
+    for subject in view.subjects() if subjects is None else subjects:
+        network = view.networks.get(subject[0])
         is_here = network is not None and (encrypts or not network.network.is_encrypted)
-        found[one] = tuple(_rules(network, node_id, one)) if network and is_here else ()
+        found[subject] = tuple(_rules(network, node_id, subject)) if network and is_here else ()
     return found
 
 
@@ -141,15 +141,17 @@ def difference(
     for subject, rules in wanted.items():
         before = there.get(subject, ())
         maybe = (doubtful or {}).get(subject, ())
-        gone += [one for one in dict.fromkeys((*before, *maybe)) if one not in rules]
-        new += [one for one in rules if one not in before or maybe]
-    if segments := {one.network_id for one in new if isinstance(one, Segment)}:
+        gone += [rule for rule in dict.fromkeys((*before, *maybe)) if rule not in rules]
+        new += [rule for rule in rules if rule not in before or maybe]
+    if segments := {rule.network_id for rule in new if isinstance(rule, Segment)}:
         known = set(new)
         for subject, rules in {**there, **wanted}.items():
             if subject[0] in segments:
-                new += [one for one in rules if isinstance(one, _NEED_SEGMENT) and one not in known]
-    gone.sort(key=lambda one: -_ORDER.index(type(one)))
-    new.sort(key=lambda one: _ORDER.index(type(one)))
+                new += [
+                    rule for rule in rules if isinstance(rule, _NEED_SEGMENT) and rule not in known
+                ]
+    gone.sort(key=lambda rule: -_ORDER.index(type(rule)))
+    new.sort(key=lambda rule: _ORDER.index(type(rule)))
     return gone, new
 
 
@@ -177,8 +179,8 @@ def vxlan_id(network: Network) -> int:
 def with_prefix(network: Network, address: str) -> str:
     """Return ``address`` with the prefix length of its subnet in this network."""
     found = ip_address(address)
-    for one in network.ipam:
-        subnet = ip_network(one.subnet, strict=False)
+    for config in network.ipam:
+        subnet = ip_network(config.subnet, strict=False)
         if found in subnet:
             return f"{address}/{subnet.prefixlen}"
     return f"{address}/{found.max_prefixlen}"
@@ -189,7 +191,7 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
     if not vxlan_id(view.network):
         return
     if kind == "network":
-        own = next((one for one in view.members.values() if one.node_id == node_id), None)
+        own = next((member for member in view.members.values() if member.node_id == node_id), None)
         if own is not None and own.host:
             yield from _segment(view, own)
     elif kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
@@ -201,12 +203,12 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
             yield from _neighbour(view.network, member)
     elif kind == "service" and (service := view.services.get(id)) is not None and service.address:
         is_v6 = ":" in service.address
-        tasks = [one for one in view.tasks_of(id) if one.host]
-        ready = view.reached([one for one in tasks if one.takes_traffic])
-        serving = {one.id: None for one in ready}
+        tasks = [task for task in view.tasks_of(id) if task.host]
+        ready = view.reached([task for task in tasks if task.takes_traffic])
+        serving = {task.id: None for task in ready}
         found: dict[bool, list[str]] = {True: [], False: []}
         for task in tasks:
-            of_family = [one for one in task.addresses if (":" in one) is is_v6]
+            of_family = [address for address in task.addresses if (":" in address) is is_v6]
             found[task.id in serving] += of_family
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
         yield Balance(network_id, service.address, tuple(found[True]), tuple(found[False]))

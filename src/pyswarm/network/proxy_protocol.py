@@ -20,11 +20,11 @@ Address = tuple[str, int]
 def proxy_header(client: Address, server: Address, *, datagram: bool = False) -> bytes:
     """Return the header for a connection from ``client`` to the published port at ``server``."""
     source, destination = ip_address(client[0]), ip_address(server[0])
-    plain = [getattr(one, "ipv4_mapped", None) for one in (source, destination)]
+    plain = [getattr(address, "ipv4_mapped", None) for address in (source, destination)]
     if plain[0] is not None and plain[1] is not None:  # IPv4 clients of a dual-stack socket
         source, destination = plain[0], plain[1]
     family = _INET if source.version == 4 and destination.version == 4 else _INET6
-    packed = [_packed(one, family) for one in (source, destination)]
+    packed = [_packed(address, family) for address in (source, destination)]
     body = b"".join(packed) + struct.pack(">HH", client[1], server[1])
     kind = family << 4 | (_DATAGRAM if datagram else _STREAM)
     return SIGNATURE + struct.pack(">BBH", _PROXY, kind, len(body)) + body

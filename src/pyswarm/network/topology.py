@@ -40,7 +40,7 @@ class NetworkView:
     def reached(self, tasks: list[NetworkMember]) -> list[NetworkMember]:
         """Return the tasks on nodes that this one reaches, or all of them if there are none: a
         wrong observation must not stop a service."""
-        return [one for one in tasks if one.node_id not in self.lost] or tasks
+        return [task for task in tasks if task.node_id not in self.lost] or tasks
 
     def _put(self, member: NetworkMember) -> str:
         """Store a member; return the id of the service that its old version belonged to."""
@@ -98,9 +98,9 @@ class NetworksView:
         such network."""
         found: dict[str, NetworkMember] = {}
         for network in self.networks.values():
-            for id, one in network.nodes.items():
-                if one.host and one.addresses:
-                    found.setdefault(id, one)
+            for id, member in network.nodes.items():
+                if member.host and member.addresses:
+                    found.setdefault(id, member)
         return found
 
     def lose(self, lost: frozenset[str]) -> tuple[Subject, ...]:
@@ -110,9 +110,9 @@ class NetworksView:
         touched: dict[Subject, None] = {}
         for id, network in self.networks.items():
             network.lost = lost
-            for one in network.members.values():
-                if one.service_id and one.node_id in changed:
-                    touched[id, "service", one.service_id] = None
+            for member in network.members.values():
+                if member.service_id and member.node_id in changed:
+                    touched[id, "service", member.service_id] = None
         return tuple(touched)
 
     def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[Subject, ...]:
@@ -121,32 +121,32 @@ class NetworksView:
         news = tuple(news)
         touched: dict[Subject, None] = {}
         if full:
-            updated = {one.network_id for one in news}
+            updated = {update.network_id for update in news}
             for id in [id for id in self.networks if id not in updated]:
                 touched.update(dict.fromkeys(self._forget(id)))
-        for one in news:
-            if one.is_gone or one.network is not None:
-                touched.update(dict.fromkeys(self._forget(one.network_id)))
-            if one.network is not None:
-                self.networks[one.network_id] = NetworkView(one.network, lost=self._lost)
-                touched[one.network_id, "network", one.network_id] = None
-            found = self.networks.get(one.network_id)
+        for update in news:
+            if update.is_gone or update.network is not None:
+                touched.update(dict.fromkeys(self._forget(update.network_id)))
+            if update.network is not None:
+                self.networks[update.network_id] = NetworkView(update.network, lost=self._lost)
+                touched[update.network_id, "network", update.network_id] = None
+            found = self.networks.get(update.network_id)
             if found is not None:
-                changed = found._learn(one)
-                touched.update({(one.network_id, kind, id): None for kind, id in changed})
+                changed = found._learn(update)
+                touched.update({(update.network_id, kind, id): None for kind, id in changed})
         return tuple(touched)
 
     def subjects(self) -> Iterable[Subject]:
         """Yield every network, member and service."""
-        for id, one in self.networks.items():
+        for id, network_view in self.networks.items():
             yield id, "network", id
-            yield from [(id, "member", member) for member in one.members]
-            yield from [(id, "service", service) for service in one.services]
+            yield from [(id, "member", member) for member in network_view.members]
+            yield from [(id, "service", service) for service in network_view.services]
 
     def _forget(self, network_id: str) -> list[Subject]:
         old = self.networks.get(network_id)
         if old is None:
             return []
-        found = [one for one in self.subjects() if one[0] == network_id]
+        found = [subject for subject in self.subjects() if subject[0] == network_id]
         del self.networks[network_id]
         return found

@@ -82,12 +82,13 @@ def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFu
     if isinstance(given, str) or not isinstance(given, Iterable):
         raise InvalidArgument(f"admission must be a list of functions, not {given!r}")
     functions = tuple(given)
-    for one in functions:
-        if not callable(one) or isinstance(one, type):
-            raise InvalidArgument(f"not an admission function: {one!r}")
-        if any(map(inspect.iscoroutinefunction, (one, type(one).__call__))):
+    for function in functions:
+        if not callable(function) or isinstance(function, type):
+            raise InvalidArgument(f"not an admission function: {function!r}")
+        if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
             raise InvalidArgument(
-                f"the admission function {plugin_name(one)} is async, but the leader cannot wait",
+                f"the admission function {plugin_name(function)} is async, "
+                "but the leader cannot wait",
                 hint="fetch outside data in a background task, and only read it in the function",
             )
     return functions
@@ -116,7 +117,7 @@ class Admission:
         return spec
 
     def _check_complete(self, view: Reader) -> None:
-        own = [ADMISSION + plugin_name(one) for one in self.functions]
+        own = [ADMISSION + plugin_name(function) for function in self.functions]
         if missing := missing_plugins(view, own, ADMISSION):
             raise FailedPrecondition(
                 f"services cannot be changed, because the deciding manager lacks {missing[0]}",

@@ -45,7 +45,9 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
         ):
             tx.delete("task", task.id, Reason("remove-task"))
         elif wanted.pop(existing.target) != existing:  # the container was renamed
-            networks = tuple([replace(one, aliases=config.aliases) for one in task.networks])
+            networks = tuple(
+                [replace(attachment, aliases=config.aliases) for attachment in task.networks]
+            )
             spec = replace(task.spec, networks=(config,))
             tx.update(replace(task, spec=spec, networks=networks), Reason("attach-container"))
     for config in wanted.values():
@@ -96,8 +98,8 @@ def _check_address(view: Reader, network: Network, text: str) -> None:
         address = ip_address(text)
     except ValueError:
         raise InvalidArgument(f"invalid address {text!r}: expected an IP address") from None
-    if not any(address in ip_network(one.subnet) for one in network.ipam):
-        subnets = ", ".join(one.subnet for one in network.ipam)
+    if not any(address in ip_network(config.subnet) for config in network.ipam):
+        subnets = ", ".join(config.subnet for config in network.ipam)
         raise InvalidArgument(
             f"address {text} is not in a subnet of network {network.spec.name} ({subnets})"
         )
@@ -106,12 +108,14 @@ def _check_address(view: Reader, network: Network, text: str) -> None:
 
 
 def _used_addresses(view: Reader, network: Network) -> Iterator[str]:
-    yield from (one.gateway for one in network.ipam)
+    yield from (config.gateway for config in network.ipam)
     for service in view.services_using("network", network.id):
         vips = service.endpoint.virtual_ips if service.endpoint is not None else ()
-        yield from (one.address for one in vips if one.network_id == network.id)
-    tasks = [one for one in view.tasks_using_network(network.id) if one.state <= TaskState.RUNNING]
-    for attachments in (*(one.networks for one in tasks), *(n.attachments for n in view.nodes())):
-        for one in attachments:
-            if one.network_id == network.id:
-                yield from one.addresses
+        yield from (vip.address for vip in vips if vip.network_id == network.id)
+    tasks = [
+        task for task in view.tasks_using_network(network.id) if task.state <= TaskState.RUNNING
+    ]
+    for attachments in (*(task.networks for task in tasks), *(n.attachments for n in view.nodes())):
+        for attachment in attachments:
+            if attachment.network_id == network.id:
+                yield from attachment.addresses

@@ -41,5 +41,7 @@ class Context:
     @classmethod
     def for_reconcilers(cls, reconcilers: Iterable[object], rng: Rng) -> Context:
         """Return a context that shares the leases of the allocator among ``reconcilers``."""
-        allocator = next(one for one in reconcilers if isinstance(one, Allocator))
+        allocator = next(
+            reconciler for reconciler in reconcilers if isinstance(reconciler, Allocator)
+        )
         return cls(rng, allocator.leases)

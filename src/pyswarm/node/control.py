@@ -67,9 +67,9 @@ def run_batch_in_slices(
     deferred_port_checks: dict[str, None] = {}
     context = attrs.evolve(context, deferred_port_checks=deferred_port_checks)
     removed = [
-        tx.service(one.service_id)
-        for one in request.steps
-        if isinstance(one, requests.RemoveService)
+        tx.service(step.service_id)
+        for step in request.steps
+        if isinstance(step, requests.RemoveService)
     ]
     for number, step in enumerate(request.steps, 1):
         try:
@@ -86,7 +86,9 @@ def run_batch_in_slices(
             except SwarmError as error:
                 error.details |= {"kind": "service", "name": name}
                 raise
-    for stack in dict.fromkeys(one.spec.labels.get(NAMESPACE, "") for one in removed if one):
+    for stack in dict.fromkeys(
+        service.spec.labels.get(NAMESPACE, "") for service in removed if service
+    ):
         delete_unused_undo_plan(tx, stack, context.rng)
     if request.stack and (tx.mark() > mark or not request.steps):  # admission may undo all steps
         mark = tx.mark()

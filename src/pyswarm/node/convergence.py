@@ -155,7 +155,10 @@ class ConvergenceWatcher:
         self._progress = Progress(count, len(up_to_date), _waiting_reasons(unfinished))
         if len(keys) < count:
             return None
-        if len(slots) > count and sum(any(map(is_wanted, one)) for one in slots.values()) > count:
+        if (
+            len(slots) > count
+            and sum(any(map(is_wanted, slot_tasks)) for slot_tasks in slots.values()) > count
+        ):
             return None
         if not unfinished:
             return Converged(service, tuple(up_to_date))
@@ -209,7 +212,7 @@ class ConvergenceWatcher:
             explanations = lasting_obstacles(view, stuck.unplaced, self._make_scheduler)
             if not explanations:
                 return None
-            reasons += dict.fromkeys(one.reason for one in explanations)
+            reasons += dict.fromkeys(explanation.reason for explanation in explanations)
             if _needs_spare_room(view, service, stuck.unplaced):
                 reasons.append(START_FIRST_HINT)
         if stuck.ended:
@@ -323,8 +326,13 @@ def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
     if not len(live) == len(by_slot) == len(slots) == service.spec.mode.replicas:
         return ()
     samples = {  # tasks that are equal in these fields have the same result
-        (one.node_id, id(one.spec), id(one.endpoint), one.spec_version == service.spec_version): one
-        for one in live
+        (
+            task.node_id,
+            id(task.spec),
+            id(task.endpoint),
+            task.spec_version == service.spec_version,
+        ): task
+        for task in live
     }
     outdated = Outdated(service)
     if all(_is_seen_running(view, task) and not outdated(task, view) for task in samples.values()):

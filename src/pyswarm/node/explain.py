@@ -102,10 +102,12 @@ def unattached_network(view: Reader, task: Task) -> Network | None:
     if view.is_mirror:
         return None
     node = view.node(task.node_id) if task.networks and may_hold_node(task) else None
-    attached = [one.network_id for one in node.attachments] if node is not None else []
-    for one in task.networks if node is not None else ():
-        if one.addresses and one.network_id not in attached:
-            return view.network(one.network_id)
+    attached = (
+        [attachment.network_id for attachment in node.attachments] if node is not None else []
+    )
+    for attachment in task.networks if node is not None else ():
+        if attachment.addresses and attachment.network_id not in attached:
+            return view.network(attachment.network_id)
     return None
 
 

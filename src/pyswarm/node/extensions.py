@@ -40,7 +40,7 @@ def remove_extension(tx: Transaction, request: RemoveExtension, context: Context
     if extension is None:
         raise NotFound(f"could not find extension {request.id}")
     name = extension.spec.name
-    users = [one.spec.name for one in tx.all("resource") if one.spec.kind == name]
+    users = [resource.spec.name for resource in tx.all("resource") if resource.spec.kind == name]
     if users:
         raise InvalidArgument(
             f"extension '{name}' is in use by the following resource(s): "

@@ -124,8 +124,8 @@ class Formation:
         previous, self._confirming = self._confirming, {}
         check_unique(self.own, survey)
         states = states_of(survey)
-        runs = {addr: one.run for addr, one in states.items()}
-        members = {addr: one.swarm_id for addr, one in states.items() if one.swarm_id}
+        runs = {addr: peer.run for addr, peer in states.items()}
+        members = {addr: peer.swarm_id for addr, peer in states.items() if peer.swarm_id}
         self._members = members
         if len(set(members.values())) > 1:
             error = _foreign_peer_error("the peers belong to different swarms", members)
@@ -133,11 +133,11 @@ class Formation:
             if self._confirming == previous:  # otherwise one swarm may have ended during the survey
                 raise error
             return Wait(error)
-        if managers := [addr for addr, one in states.items() if one.token]:
+        if managers := [addr for addr, peer in states.items() if peer.token]:
             managers.sort(key=lambda addr: not states[addr].is_leader)
             first = states[managers[0]]
             return Join(tuple(managers), first.manager_token or first.token)
-        if all(one.run == self.own.run for one in states.values()):
+        if all(peer.run == self.own.run for peer in states.values()):
             _check_accepted(survey)
         if (reason := self._obstacle(survey, is_first)) is not None:
             return Wait(reason)
@@ -153,13 +153,13 @@ class Formation:
         """Return the reason why this replica must not found a swarm, or None."""
         if is_first is not None:
             absent = _unanswered_peers(survey, "unreachable")
-            survey = {addr: one for addr, one in survey.items() if addr not in absent}
+            survey = {addr: peer for addr, peer in survey.items() if addr not in absent}
         if (silence := unanswered_peers_error(survey)) is not None:
             return silence
         states = states_of(survey)
-        if members := [addr for addr, one in states.items() if one.swarm_id]:
+        if members := [addr for addr, peer in states.items() if peer.swarm_id]:
             return _waiting_error("a manager of the swarm that these peers belong to", members)
-        if (count := len({one.run for one in states.values()})) < self._expect:
+        if (count := len({peer.run for peer in states.values()})) < self._expect:
             return _waiting_error(
                 f"{self._expect} replicas, but the peers are only {count}", states
             )
@@ -169,7 +169,7 @@ class Formation:
                 if is_first
                 else _waiting_error("the first of the peers to found the swarm", ())
             )
-        if differing := [addr for addr, one in states.items() if one.peers != self.own.peers]:
+        if differing := [addr for addr, peer in states.items() if peer.peers != self.own.peers]:
             return _waiting_error(
                 f"these peers to list exactly {', '.join(self.own.peers)}", differing
             )
@@ -180,7 +180,7 @@ class Formation:
 
 def states_of(survey: Survey) -> dict[str, PeerState]:
     """Return the peers that reported their state."""
-    return {addr: one for addr, one in survey.items() if isinstance(one, PeerState)}
+    return {addr: peer for addr, peer in survey.items() if isinstance(peer, PeerState)}
 
 
 def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> PeerState:
@@ -193,7 +193,7 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
         token=swarm.root_ca.worker_token,
         manager_token=swarm.root_ca.manager_token if swarm.format >= REPLICAS_FORMAT else "",
         is_leader=machine.is_leader,
-        has_removed_caller=any(one.node_id == caller for one in swarm.revoked),
+        has_removed_caller=any(revoked.node_id == caller for revoked in swarm.revoked),
     )
 
 
@@ -206,12 +206,14 @@ def lacks_leader(machine: NodeMachine) -> bool:
 def peers_found(own: PeerState, survey: Survey) -> PeersFound:
     """Return the input that tells a running node where the other replicas of its swarm are."""
     managers = [
-        one
-        for one in states_of(survey).values()
-        if one.swarm_id == own.swarm_id and one.node_id != own.node_id
+        peer
+        for peer in states_of(survey).values()
+        if peer.swarm_id == own.swarm_id and peer.node_id != own.node_id
     ]
-    leader_addr = next((one.addr for one in managers if one.is_leader), "")
-    return PeersFound(tuple(ManagerAddress(one.node_id, one.addr) for one in managers), leader_addr)
+    leader_addr = next((peer.addr for peer in managers if peer.is_leader), "")
+    return PeersFound(
+        tuple(ManagerAddress(peer.node_id, peer.addr) for peer in managers), leader_addr
+    )
 
 
 def check_unique(own: PeerState, survey: Survey) -> None:
@@ -238,7 +240,9 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     """
     check_unique(own, survey)
     states = states_of(survey).items()
-    others = {addr: one.swarm_id for addr, one in states if one.swarm_id not in ("", own.swarm_id)}
+    others = {
+        addr: peer.swarm_id for addr, peer in states if peer.swarm_id not in ("", own.swarm_id)
+    }
     if not others:
         return None
     error = _foreign_peer_error(
@@ -264,7 +268,7 @@ def unanswered_peers_error(survey: Survey) -> SwarmError | None:
             details={"peers": addrs},
         )
     if silent := _unanswered_peers(survey, "unreachable"):
-        listed = ", ".join(f"{addr} ({one.detail})" for addr, one in silent.items())
+        listed = ", ".join(f"{addr} ({answer.detail})" for addr, answer in silent.items())
         return PeerUnreachable(
             f"waiting for these peers to answer: {listed}",
             hint="start them, and check their addresses and the firewall",
@@ -279,7 +283,7 @@ def _check_accepted(survey: Survey) -> None:
     rejections = _unanswered_peers(survey, "wrong-secret") | _unanswered_peers(
         survey, "not-forming"
     )
-    is_by_swarm = any(one.is_member for one in rejections.values())
+    is_by_swarm = any(answer.is_member for answer in rejections.values())
     error = unanswered_peers_error(rejections)
     if error is not None and (is_by_swarm or 2 * len(rejections) >= len(survey)):
         raise error
@@ -287,9 +291,9 @@ def _check_accepted(survey: Survey) -> None:
 
 def _unanswered_peers(survey: Survey, cause: str) -> dict[str, NoAnswer]:
     return {
-        addr: one
-        for addr, one in survey.items()
-        if isinstance(one, NoAnswer) and one.cause == cause
+        addr: answer
+        for addr, answer in survey.items()
+        if isinstance(answer, NoAnswer) and answer.cause == cause
     }
 
 

@@ -36,7 +36,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
-from pyswarm.model.replicas import policy_in
+from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import (
     InternalBody,
     JoinNode,
@@ -203,7 +203,10 @@ class Leadership:
 
     def _share_leases(self) -> None:
         """Let requests use the leases of the current allocator, or their own if it is missing."""
-        allocator = next((one for one in self.reconcilers if isinstance(one, Allocator)), None)
+        allocator = next(
+            (reconciler for reconciler in self.reconcilers if isinstance(reconciler, Allocator)),
+            None,
+        )
         leases = Leases.rebuild(self._store) if allocator is None else allocator.leases
         self._context = attrs.evolve(self._context, leases=leases)
 
@@ -305,8 +308,8 @@ class Leadership:
         """Return the request that readmits an unknown node, if it is a replica that the swarm
         removed as dead. Its manager certificate authorizes this, unless a user has removed the
         node."""
-        policy, swarm = policy_in(body.description), self._store.swarm
-        is_revoked = any(one.node_id == identity.node_id for one in swarm.revoked)
+        policy, swarm = replica_policy(body.description), self._store.swarm
+        is_revoked = any(revoked.node_id == identity.node_id for revoked in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
             return None
         token = swarm.root_ca.manager_token
@@ -361,8 +364,8 @@ class Leadership:
     def send_to_agents(self) -> None:
         """Send the dispatcher's pending messages to the agents."""
         if self.dispatcher is not None and self.dispatcher.out:
-            for one in self.dispatcher.take():
-                self._out.send(one.node_id, one.addr, one.message)
+            for outgoing in self.dispatcher.take():
+                self._out.send(outgoing.node_id, outgoing.addr, outgoing.message)
 
     def _advance_turn(self, now: float) -> bool:
         """Decide the next turn, or the next slice of a large one; propose it once it is decided.
@@ -663,7 +666,11 @@ def _ignore_outcome(value: Any, error: SwarmError | None) -> None:
 def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
     """Set nodes to *unknown* until they report. The scheduler continues using them, except for the
     managers that Raft has not heard from in this term."""
-    heard = [one.id for one in replica.status().followers if one.heard_ticks_ago is not None]
+    heard = [
+        follower.id
+        for follower in replica.status().followers
+        if follower.heard_ticks_ago is not None
+    ]
     for node_id in node_ids:
         node = tx.node(node_id)
         if node is None or node.state in (NodeState.DOWN, NodeState.DISCONNECTED):

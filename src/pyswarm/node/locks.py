@@ -141,7 +141,7 @@ def _grant_next(tx: Transaction, removed: Lock) -> None:
 
 def _has_room(holders: list[Lock], lock: Lock) -> bool:
     """Return whether ``lock`` can join the holders without exceeding anyone's limit."""
-    return len(holders) < lock.limit and all(len(holders) < one.limit for one in holders)
+    return len(holders) < lock.limit and all(len(holders) < holder.limit for holder in holders)
 
 
 def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
@@ -149,7 +149,7 @@ def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
     # it increasing after a restore from a backup, which lowers the version. Further grants in the
     # same turn increment it.
     token = int(tx.now * 1_000_000) + tx.version
-    return replace(lock, token=max([token, *(one.token + 1 for one in earlier)]))
+    return replace(lock, token=max([token, *(other_lock.token + 1 for other_lock in earlier)]))
 
 
 def check_fences(view: Reader, scope: RequestScope) -> None:
@@ -185,7 +185,9 @@ class LockTimers:
 
     def sync_with_store(self, view: Reader, now: float) -> None:
         """Give a whole ``ttl`` to the objects that came from a snapshot, whose age is unknown."""
-        self._deadlines = {id: one for id, one in self._deadlines.items() if view.get("lock", id)}
+        self._deadlines = {
+            id: timer for id, timer in self._deadlines.items() if view.get("lock", id)
+        }
         for lock in view.all("lock"):
             self._start(lock, now)
 

@@ -39,7 +39,7 @@ def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any
     if len(matches) > 1:
         raise InvalidArgument(
             f"{kind} {reference} is ambiguous ({len(matches)} matches found)",
-            hint=f"use one of these ids: {', '.join(one.id for one in matches[:MATCHES_SHOWN])}",
+            hint=f"use one of these ids: {', '.join(obj.id for obj in matches[:MATCHES_SHOWN])}",
         )
     return matches[0]
 

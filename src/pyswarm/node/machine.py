@@ -38,7 +38,7 @@ from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
 from pyswarm.model.formats import CALLS_FORMAT
-from pyswarm.model.replicas import policy_in
+from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments
 from pyswarm.model.session import (
     Heartbeat,
@@ -295,7 +295,7 @@ class NodeMachine:
                     self._stop()
                 # A former manager may still refuse a session; other workers may not.
                 if identity.is_manager or any(
-                    one.node_id == peer.node_id for one in self._managers
+                    manager.node_id == peer.node_id for manager in self._managers
                 ):
                     self._from_leader(peer, message)
             case _:
@@ -305,7 +305,9 @@ class NodeMachine:
     def _is_removed(self, refusal: SessionRefused) -> bool:
         """Return whether a manager's refusal means that this node was removed for good."""
         node = self.agent.node
-        may_rejoin = policy_in(self.config.description) and (node is None or node.should_be_manager)
+        may_rejoin = replica_policy(self.config.description) and (
+            node is None or node.should_be_manager
+        )
         if may_rejoin and refusal.code != REMOVED_CODE:
             return False  # the leader admits an unknown replica again with its next session
         return self._removal.on_refused(refusal, self.agent.session_id, self._now)
@@ -522,7 +524,7 @@ class NodeMachine:
         other node has the swarm, so this one would wait forever."""
         if self.config.bootstrap is not None:
             return
-        others = any(one.node_id != self.node_id for one in self._managers)
+        others = any(manager.node_id != self.node_id for manager in self._managers)
         is_alone = not others and not manager.replica.configuration.members
         if manager.replica.is_leader_ready or is_alone:
             self._halt("failed", FailedPrecondition(INIT_UNFINISHED, hint=INIT_AGAIN_HINT))

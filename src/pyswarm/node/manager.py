@@ -17,7 +17,7 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, SwarmError, Unavailable
 from pyswarm.model.formats import check_within
-from pyswarm.model.replicas import policy_in
+from pyswarm.model.replicas import replica_policy
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.clock import Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
@@ -115,7 +115,7 @@ class Manager:
         self._started_at = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
-        if policy_in(config.description) is not None:
+        if replica_policy(config.description) is not None:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
         self.replica: Replica = self._create_replica(log)
         self._pipeline = Pipeline(self.replica)

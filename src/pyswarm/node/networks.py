@@ -87,7 +87,9 @@ def assign_subnets(tx: Transaction, request: AssignSubnets, context: Context) ->
 
 def subnets_released(tx: Transaction, request: SubnetsReleased, context: Context) -> None:
     """Forget a removed network whose IPAM driver has released its subnets."""
-    left = tuple([one for one in tx.swarm.subnet_releases if one[0] != request.network_id])
+    left = tuple(
+        [release for release in tx.swarm.subnet_releases if release[0] != request.network_id]
+    )
     tx.update(replace(tx.swarm, subnet_releases=left), because("subnets-released"))
 
 

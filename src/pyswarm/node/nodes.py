@@ -154,7 +154,9 @@ def _delete_node(tx: Transaction, node: Node) -> None:
     orphan_tasks(tx, node.id, is_removed=True)
     swarm = tx.swarm
     expiry = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
-    kept = tuple(one for one in swarm.revoked if one.expires_at + REVOKED_FOR_S > tx.now)
+    kept = tuple(
+        revoked for revoked in swarm.revoked if revoked.expires_at + REVOKED_FOR_S > tx.now
+    )
     revoked = (*kept, RevokedCertificate(node.id, expiry))
     tx.update(replace(swarm, revoked=revoked), Reason("revoke", (node.id,)))
     tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))

@@ -119,13 +119,13 @@ class ObjectCursor:
         found = (
             objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
         )
-        objects = {one.id: one for one in found}
+        objects = {obj.id: obj for obj in found}
         for change in filter(self._is_about_kind, reversed(changes)):
             if change.old is None:
                 objects.pop(change.id, None)
             else:
                 objects[change.id] = change.old
-        present = [("list", tuple(objects)), *[("put", one) for one in objects.values()]]
+        present = [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
         since = [update for change in changes for update in self._updates(store, change)]
         return [*present, self._bookmark(version), *since, self._bookmark(watch.version)]
 

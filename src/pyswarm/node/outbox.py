@@ -44,7 +44,8 @@ class Outbox:
     def has_many_own_tasks(self) -> bool:
         """Return whether a message to this node assigns it too many tasks for the current step."""
         return any(
-            isinstance(one, Assignments) and len(one.tasks) > TASKS_PER_STEP for one in self.to_self
+            isinstance(message, Assignments) and len(message.tasks) > TASKS_PER_STEP
+            for message in self.to_self
         )
 
     def take(self) -> list[Effect]:

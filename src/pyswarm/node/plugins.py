@@ -67,7 +67,7 @@ def without_plugin(view: Reader, name: str) -> tuple[str, ...]:
                 f"the manager {node.hostname} still has {name}",
                 hint="restart that manager without the plug-in, or demote it",
             )
-    return tuple([one for one in recorded if one != name])
+    return tuple([plugin for plugin in recorded if plugin != name])
 
 
 def scheduler_for(view: Reader, own: Collection[str], make: MakeScheduler) -> MakeScheduler:

@@ -67,7 +67,7 @@ class Preview:
     ) -> None:
         self.store: Store = copy_of(store)
         self._now = max(now, store.stamp)
-        set_aside = {one.id: None for one in store.services() if one.set_aside}
+        set_aside = {service.id: None for service in store.services() if service.set_aside}
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
         for cls in RECONCILERS:
             if cls is not Certificates and cls is not KeyManager:  # these never affect a task
@@ -76,8 +76,10 @@ class Preview:
                 reconcilers.add(made, rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
         self._context = attrs.evolve(Context.for_reconcilers(reconcilers, rng), admission=admission)
-        self._delaying = [one for one in reconcilers if isinstance(one, Updates | Restarts)]
-        placer = next(one for one in reconcilers if isinstance(one, Placer))
+        self._delaying = [
+            reconciler for reconciler in reconcilers if isinstance(reconciler, Updates | Restarts)
+        ]
+        placer = next(reconciler for reconciler in reconcilers if isinstance(reconciler, Placer))
         self.scheduler: Scheduler = placer.scheduler
         self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
         self.decisions: dict[tuple[str, str], Change] = {}
@@ -105,7 +107,11 @@ class Preview:
         """Return the services that lack tasks or have an unfinished update, oldest first."""
         store = self.store
         services = filter(None, map(store.service, self._unchecked))
-        found = [one for one in services if _missing(store, one) or _unfinished(store, one)]
+        found = [
+            service
+            for service in services
+            if _missing(store, service) or _unfinished(store, service)
+        ]
         self._unchecked = {service.id: None for service in found}
         return sorted(found, key=lambda service: service.created_at)
 
@@ -177,13 +183,15 @@ class Preview:
 
     def next_update_at(self) -> float | None:
         """Return when the next delay or monitoring period of a rolling update ends."""
-        return next(one for one in self._delaying if isinstance(one, Updates)).wake_at()
+        return next(
+            reconciler for reconciler in self._delaying if isinstance(reconciler, Updates)
+        ).wake_at()
 
     def _due_at(self) -> float | None:
         first = self._reconcilers.wake_at()
         if self._unreported or (first is not None and first <= self._now):
             return self._now
-        deadlines = (one.wake_at() for one in self._delaying)
+        deadlines = (reconciler.wake_at() for reconciler in self._delaying)
         return min((at for at in deadlines if at is not None), default=None)
 
     def _report(self, tx: Transaction) -> None:
@@ -257,7 +265,9 @@ def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[
     """Return how many tasks each incomplete service lacks, by name: those that wait for a place,
     and those that ended and that the restart policy does not replace."""
     services = view.services() if among is None else among
-    return {one.spec.name: number for one in services if (number := _missing(view, one))}
+    return {
+        service.spec.name: number for service in services if (number := _missing(view, service))
+    }
 
 
 def _missing(view: Reader, service: Service) -> int:
@@ -271,7 +281,7 @@ def _missing(view: Reader, service: Service) -> int:
 def unfinished_updates(view: Reader, among: Iterable[Service] | None = None) -> dict[str, str]:
     """Return how far each unfinished update of a settled swarm has come, by service name."""
     services = view.services() if among is None else among
-    return {one.spec.name: text for one in services if (text := _unfinished(view, one))}
+    return {service.spec.name: text for service in services if (text := _unfinished(view, service))}
 
 
 def _unfinished(view: Reader, service: Service) -> str:

@@ -37,7 +37,7 @@ def plan_moves(
     """
     if max_moves is not None and max_moves < 1:
         raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
-    chosen = [find(view, "service", one) for one in services] or list(view.services())
+    chosen = [find(view, "service", name) for name in services] or list(view.services())
     for service in chosen if services else ():
         if not isinstance(service.spec.mode, Replicated):
             raise InvalidArgument(
@@ -67,7 +67,7 @@ def _can_move(view: Reader, task: Task) -> bool:
         and node is not None
         and node.spec.availability is not Availability.DRAIN
         and node.state is not NodeState.DOWN
-        and sum(one.desired_state <= TaskState.RUNNING for one in siblings) == 1
+        and sum(other.desired_state <= TaskState.RUNNING for other in siblings) == 1
     )
 
 

@@ -107,7 +107,7 @@ class Reconcilers:
             changed = [
                 change
                 for change in changed
-                if not all(one is None or hides(one) for one in (change.old, change.new))
+                if not all(obj is None or hides(obj) for obj in (change.old, change.new))
             ]
         member.reconciler.reconcile(tx, changed, now, member.rng)
         tx.hides = None
@@ -125,7 +125,7 @@ class Reconcilers:
             for member in self._stale_deadlines.values():
                 member.due_at = member.reconciler.wake_at()
             self._stale_deadlines.clear()
-            times = [one.due_at for one in self._members if one.due_at is not None]
+            times = [member.due_at for member in self._members if member.due_at is not None]
             self._due_at = min(times, default=None)
         return self._due_at
 

@@ -42,7 +42,7 @@ class NodeRecord:
                 "member_id": self.member_id,
                 "epoch": self.epoch,
                 "incarnation": self.incarnation,
-                "managers": [[one.node_id, one.addr] for one in self.managers],
+                "managers": [[manager.node_id, manager.addr] for manager in self.managers],
             }
         ).encode()
 
@@ -61,7 +61,7 @@ class NodeRecord:
                 member_id=raw["member_id"],
                 epoch=raw["epoch"],
                 incarnation=raw["incarnation"],
-                managers=tuple(ManagerAddress(*one) for one in raw["managers"]),
+                managers=tuple(ManagerAddress(*entry) for entry in raw["managers"]),
             )
         except (ValueError, KeyError, TypeError) as problem:
             raise InvalidArgument(f"node record cannot be read: {problem}") from None

@@ -48,7 +48,7 @@ def predecessors(
         and node.should_be_manager
     ]
     namesakes = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
-    silence = {one.id: one.heard_ticks_ago for one in replica.status().followers}
+    silence = {follower.id: follower.heard_ticks_ago for follower in replica.status().followers}
     heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
     found = []
     for member_id, addr, node in managers:
@@ -73,7 +73,9 @@ def unreachable_managers(view: Reader, request: Request, replica: Replica) -> li
         return []
     active = replica.active_members()
     return [
-        node_of_member(one).node_id for one in replica.configuration.members if one.id not in active
+        node_of_member(member).node_id
+        for member in replica.configuration.members
+        if member.id not in active
     ]
 
 

@@ -325,7 +325,7 @@ def _with_current_names(
     """Return ``spec`` with the current names of the secrets and configs that an ``earlier`` spec
     has too, because their versions may have swapped names."""
     stated = names_in(spec.task)
-    known = [names_in(one.task).items() for one in earlier if one is not None]
+    known = [names_in(old.task).items() for old in earlier if old is not None]
 
     def name_of(kind: str, id: str) -> str:
         name = stated[kind, id]

@@ -16,7 +16,7 @@ from math import inf
 
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
-from pyswarm.model.replicas import has_stopped, policy_in
+from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Done
@@ -107,7 +107,7 @@ class Shutdown:
             # be handed over.
             own = manager.store.node(manager.config.identity.node_id)
             return (own is None or has_stopped(own)) and manager.replica.transferee is None
-        if self._unanswered and policy_in(manager.config.description) is not None:
+        if self._unanswered and replica_policy(manager.config.description) is not None:
             return False  # replicas that stop together wait for each other's announcements
         return _is_only_member(manager) or not _has_quorum(manager)
 
@@ -143,17 +143,25 @@ def _successor(manager: Manager) -> int | None:
         return None
     nodes, active = _member_nodes(manager), replica.active_members()
     candidates = [
-        one
-        for one in replica.status().followers
-        if one.voter and one.heard_ticks_ago is not None and one.id in active
-        if one.id in nodes and nodes[one.id].state is not NodeState.DISCONNECTED
+        follower
+        for follower in replica.status().followers
+        if follower.voter and follower.heard_ticks_ago is not None and follower.id in active
+        if follower.id in nodes and nodes[follower.id].state is not NodeState.DISCONNECTED
     ]
-    return max(candidates, key=lambda one: (one.match, -one.id)).id if candidates else None
+    return (
+        max(candidates, key=lambda follower: (follower.match, -follower.id)).id
+        if candidates
+        else None
+    )
 
 
 def _hands_over_vote(manager: Manager) -> bool:
     """Return whether this member has a vote that the leader is going to move or take away."""
-    policy, store, replica = policy_in(manager.config.description), manager.store, manager.replica
+    policy, store, replica = (
+        replica_policy(manager.config.description),
+        manager.store,
+        manager.replica,
+    )
     if policy is None or not store.has_swarm or store.swarm.format < REPLICAS_FORMAT:
         return False
     voters = replica.committed_configuration.voters

@@ -122,7 +122,9 @@ def changes_of(
     found = what_if(
         store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
     )
-    services = {one.id: one.new for one in found.changes if isinstance(one.new, Service)}
+    services = {
+        change.id: change.new for change in found.changes if isinstance(change.new, Service)
+    }
     if admission.functions:
         steps = tuple(_as_admitted(store, steps, found, services))
     return tuple([_change(store, step, found, services) for step in steps])
@@ -133,7 +135,9 @@ def _as_admitted(
 ) -> Iterator[Step]:
     """Yield the steps with their specs as changed by admission. Steps that would change nothing are
     left out."""
-    networks = {one.id: one.new for one in found.changes if isinstance(one.new, Network)}
+    networks = {
+        change.id: change.new for change in found.changes if isinstance(change.new, Network)
+    }
     for step in steps:
         if not isinstance(step, UpdateService):
             yield step
@@ -174,18 +178,28 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
         name,
         action,
         tuple(fields),
-        starts=tuple([one.node for one in found.placement.assignments if one.service == name]),
+        starts=tuple(
+            [
+                assignment.node
+                for assignment in found.placement.assignments
+                if assignment.service == name
+            ]
+        ),
         stops=tuple([_node_name(store, task) for task in stopped]),
         later=tuple([_node_name(store, task) for task in later]),
-        waits=tuple([one.reason for one in found.unmet if one.service == name]),
+        waits=tuple([pending.reason for pending in found.unmet if pending.service == name]),
     )
 
 
 def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
     """Leave out the label with the image's name in the file, if the image itself differs."""
     found = list(fields)
-    is_new_image = any(one.field == "image" for one in found)
-    return [one for one in found if not (is_new_image and one.field == f"labels {IMAGE}")]
+    is_new_image = any(difference.field == "image" for difference in found)
+    return [
+        difference
+        for difference in found
+        if not (is_new_image and difference.field == f"labels {IMAGE}")
+    ]
 
 
 def _node_name(store: Reader, task: Task) -> str:

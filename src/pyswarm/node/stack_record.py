@@ -56,5 +56,5 @@ def delete_unused_undo_plan(tx: Transaction, stack: str, rng: Rng) -> None:
     """Delete the record of a stack that has no service any more."""
     if tx.by_name("resource", f"{KIND}.{stack}") is None:
         return
-    if not any(one.spec.labels.get(NAMESPACE) == stack for one in tx.services()):
+    if not any(service.spec.labels.get(NAMESPACE) == stack for service in tx.services()):
         save_undo_plan(tx, stack, (), rng)

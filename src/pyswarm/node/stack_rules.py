@@ -21,7 +21,10 @@ from pyswarm.templating import check_container, check_payload
 def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
     """Yield the rules that the spec breaks. Names stand in for the ids of secrets and configs,
     which it does not have yet."""
-    task = with_references(spec.task, lambda one: renamed(one, named(one).name, named(one).name))
+    task = with_references(
+        spec.task,
+        lambda reference: renamed(reference, named(reference).name, named(reference).name),
+    )
     return spec_errors(attrs.evolve(spec, task=task), expand=check_container)
 
 

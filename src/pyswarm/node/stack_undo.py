@@ -53,7 +53,7 @@ def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     """Return the steps that undo ``steps``, which have not been applied to ``view`` yet. Changes of
     labels are not undone, and removed old versions of secrets and configs are not restored."""
     steps = tuple(steps)
-    gone = {one.id for one in steps if isinstance(one, RemoveSecret | RemoveConfig)}
+    gone = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
     return tuple(
         back
         for step in steps
@@ -67,10 +67,10 @@ def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[st
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
     return old is not None and any(
-        one.id not in gone
-        and stack_name(one) == stack_name(old)
-        and version_of(one.spec.name)[0] == version_of(old.spec.name)[0]
-        for one in view.all(kind)
+        obj.id not in gone
+        and stack_name(obj) == stack_name(old)
+        and version_of(obj.spec.name)[0] == version_of(old.spec.name)[0]
+        for obj in view.all(kind)
     )
 
 
@@ -113,20 +113,20 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
 
     In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
     one by one, so only a record tells which of them belong together."""
-    services = [one for one in view.services() if stack_name(one) == stack]
+    services = [service for service in view.services() if stack_name(service) == stack]
     plan = undo_plan(view, stack)
     changed = _changed_since(services, plan)
     if len(changed) > 1 and not is_own:
-        names = ", ".join(one.spec.name for one in changed)
+        names = ", ".join(service.spec.name for service in changed)
         raise FailedPrecondition(
             f"which services of stack {stack} were deployed together is not known here: {names}",
             hint="roll these services back one by one",
         )
-    last = max((one.spec_written for one in changed), default=0)
+    last = max((service.spec_written for service in changed), default=0)
     steps: tuple[Step, ...] = tuple(
-        UpdateService(one.id, one.version, rollback=True)
-        for one in changed
-        if one.spec_written == last
+        UpdateService(service.id, service.version, rollback=True)
+        for service in changed
+        if service.spec_written == last
     )
     if steps or plan is None:
         request = Together(steps)
@@ -135,9 +135,9 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
         request = Together(steps, stack, inverse_steps(view, steps))
     if plan is not None and not steps:
         raise FailedPrecondition(f"stack {stack} has already been rolled back")
-    removed = [one for one in steps if isinstance(one, RemoveService)]
+    removed = [step for step in steps if isinstance(step, RemoveService)]
     is_whole = len(removed) == len(services)
-    if not steps or (is_whole and not any(isinstance(one, CreateService) for one in steps)):
+    if not steps or (is_whole and not any(isinstance(step, CreateService) for step in steps)):
         raise FailedPrecondition(
             f"stack {stack} has nothing to go back to",
             hint="its services were created by the last deployment: deploy other files, or remove",
@@ -148,10 +148,12 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
 def remaining_network_removals(view: Reader, request: Together) -> Together:
     """Return the request that removes the networks which ``request`` could not remove, because
     tasks of the removed services still used them."""
-    specs = [one.spec for one in request.back if isinstance(one, CreateService)]
+    specs = [step.spec for step in request.back if isinstance(step, CreateService)]
     used = ids_in_use(view, ())
     found = {
-        one.target: view.by_name("network", one.target) for s in specs for one in s.task.networks
+        config.target: view.by_name("network", config.target)
+        for s in specs
+        for config in s.task.networks
     }
     steps = tuple(
         RemoveNetwork(network.id)
@@ -166,16 +168,16 @@ def _changed_since(services: Iterable[Service], plan: UndoPlan | None) -> list[S
     every service of its file, changed or not."""
     since = plan.version if plan is not None else 0
     before = {
-        one.service_id: one.spec
-        for one in (plan.steps if plan is not None else ())
-        if isinstance(one, UpdateService)
+        step.service_id: step.spec
+        for step in (plan.steps if plan is not None else ())
+        if isinstance(step, UpdateService)
     }
     return [
-        one
-        for one in services
-        if one.spec_written > since
-        and _is_changed(one)
-        and not _was_rolled_back(one, before.get(one.id))
+        service
+        for service in services
+        if service.spec_written > since
+        and _is_changed(service)
+        and not _was_rolled_back(service, before.get(service.id))
     ]
 
 
@@ -200,15 +202,15 @@ def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
 
 def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
     """Return the steps of a rollback in a valid order, without those that would change nothing."""
-    made = [one for one in plan.steps if one.__class__ in REMOVALS and not _exists(view, one)]
-    services = [change for one in plan.steps for change in _service_step(view, one)]
+    made = [step for step in plan.steps if step.__class__ in REMOVALS and not _exists(view, step)]
+    services = [change for step in plan.steps for change in _service_step(view, step)]
     steps: list[Step] = [*made, *services]
     used = ids_in_use(view, steps)
-    for one in plan.steps:
-        if isinstance(one, RemoveNetwork | RemoveSecret | RemoveConfig):
-            found = view.by_name(KINDS[one.__class__], one.id)
+    for step in plan.steps:
+        if isinstance(step, RemoveNetwork | RemoveSecret | RemoveConfig):
+            found = view.by_name(KINDS[step.__class__], step.id)
             if found is not None and found.id not in used:
-                steps.append(attrs.evolve(one, id=found.id))
+                steps.append(attrs.evolve(step, id=found.id))
     return tuple(steps)
 
 

@@ -118,7 +118,7 @@ def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str])
     """Return the object with this name and its later versions, latest first. Versions whose names
     belong to other entries of the file (``reserved_names``) are left out."""
     base, first = version_of(name)
-    others = {one.lower() for one in reserved_names} - {name.lower()}
+    others = {name.lower() for name in reserved_names} - {name.lower()}
     numbers = {}
     for obj in view.all(kind):
         found, number = version_of(obj.spec.name)
@@ -136,8 +136,8 @@ def next_name(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]
     if not present:
         return name
     base, _ = version_of(name)
-    number = max(version_of(one.spec.name)[1] for one in present)
-    used = {one.lower() for one in reserved_names}
+    number = max(version_of(obj.spec.name)[1] for obj in present)
+    used = {name.lower() for name in reserved_names}
     name = f"{base}_v{number + 1}"
     while view.by_name(kind, name) is not None or name.lower() in used:
         number += 1
@@ -162,11 +162,11 @@ def deployment_steps(
     the stack's label but are not in ``stack`` are removed.
     """
     removed = [
-        one
-        for one in _objects_of_stack(view, "service", stack.name)
-        if one.spec.name not in services
+        service
+        for service in _objects_of_stack(view, "service", stack.name)
+        if service.spec.name not in services
     ]
-    steps: list[Step] = [RemoveService(one.id) for one in removed] if prune else []
+    steps: list[Step] = [RemoveService(service.id) for service in removed] if prune else []
     for name, network in stack.networks.items():
         if view.by_name("network", name) is None:
             steps.append(CreateNetwork(network))
@@ -286,8 +286,10 @@ def _needed_for_rollback(view: Reader, stack: str) -> set[str]:
     """Return the ids that a rollback of the last deployment needs, while its record stays."""
     plan = undo_plan(view, stack)
     steps = plan.steps if plan is not None else ()
-    specs = [one.spec for one in steps if isinstance(one, UpdateService) and one.spec is not None]
-    return {one for spec in specs for one in referenced_ids(spec.task)}
+    specs = [
+        step.spec for step in steps if isinstance(step, UpdateService) and step.spec is not None
+    ]
+    return {used_id for spec in specs for used_id in referenced_ids(spec.task)}
 
 
 def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
@@ -301,10 +303,12 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
     for service in view.services():
         if service.id in updated:
             new = updated[service.id].spec or service.previous_spec
-            specs += [one for one in (new, service.spec) if one is not None]
+            specs += [version for version in (new, service.spec) if version is not None]
         elif service.id not in gone:
-            specs += [one for one in (service.spec, service.previous_spec) if one is not None]
-    used = {one for spec in specs for one in referenced_ids(spec.task)}
+            specs += [
+                version for version in (service.spec, service.previous_spec) if version is not None
+            ]
+    used = {used_id for spec in specs for used_id in referenced_ids(spec.task)}
     for task in view.tasks():
         if is_wanted(task) and not has_ended(task):
             if task.service_id in gone:
@@ -317,7 +321,7 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
 def referenced_ids(spec: TaskSpec) -> Iterator[str]:
     """Yield the ids of the networks, secrets and configs of a task's spec."""
     yield from (network.target for network in spec.networks)
-    yield from (named(one).id for one in references(spec))
+    yield from (named(reference).id for reference in references(spec))
 
 
 def with_chosen_versions(

@@ -86,7 +86,9 @@ class Supervisor:
     def start(self, now: float) -> None:
         """Begin to build the reconcilers; call :meth:`build_next` until none is ``unbuilt``."""
         self.unbuilt = deque(self._rngs)
-        self.set_aside = {one.id: one.set_aside for one in self._store.services() if one.set_aside}
+        self.set_aside = {
+            service.id: service.set_aside for service in self._store.services() if service.set_aside
+        }
         self.reconcilers = Reconcilers(set_aside=self.set_aside)
         self._schedule_retry(now)
 
@@ -172,11 +174,11 @@ class Supervisor:
     def _suspects(self, requests: _Requests, *, objects_last: bool) -> list[str]:
         """Return every suspect that could be set aside. Bisection prefers later entries."""
         tx = requests.replay(self._store)
-        objects = [one.id for kind in SUSPECT_KINDS for one in tx.all(kind)]
+        objects = [obj.id for kind in SUSPECT_KINDS for obj in tx.all(kind)]
         objects += [task.service_id for task in tx.tasks()]  # a service may have been removed
         names = [cls.__name__ for cls in self._rngs]
         ordered = dict.fromkeys([*names, *objects] if objects_last else names)
-        return [one for one in ordered if one not in self.set_aside]
+        return [suspect for suspect in ordered if suspect not in self.set_aside]
 
     def _bisect(
         self, requests: _Requests, suspects: list[str], problem: Exception
@@ -228,7 +230,10 @@ class Supervisor:
         if any(cls.__name__ == suspect for cls in self._rngs):
             return {"kind": "reconciler", "id": "", "name": suspect}
         tx = requests.replay(self._store)
-        kind = next((one for one in SUSPECT_KINDS if tx.get(one, suspect)), "service")
+        kind = next(
+            (suspect_kind for suspect_kind in SUSPECT_KINDS if tx.get(suspect_kind, suspect)),
+            "service",
+        )
         node = tx.node(suspect)
         name = tx.name_of(kind, suspect) if node is None else node.hostname
         return {"kind": kind, "id": suspect, "name": name}

@@ -96,7 +96,7 @@ def run_requests(
         savepoint = tx.savepoint()
         answer = yield from _run(tx, work, savepoint, size)
         if len(works) > 1:
-            written = {(one[0], one.id): None for one in tx.changes_since(savepoint.mark)}
+            written = {(change[0], change.id): None for change in tx.changes_since(savepoint.mark)}
             if not acknowledged.keys().isdisjoint(written):
                 tx.rollback(savepoint)
                 break

@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import attrs
 
 from pyswarm.model import Node, NodeState
-from pyswarm.model.replicas import ReplicaPolicy, has_stopped, policy_in
+from pyswarm.model.replicas import ReplicaPolicy, has_stopped, replica_policy
 from pyswarm.raft import DemoteMember, PromoteMember, Replica
 
 REPLICAS_FORMAT = 4  # the first format in which a leader lets replicas stay without a vote
@@ -37,7 +37,7 @@ HAND_OVER_VOTE_S = 4.0
 
 def may_vote(node: Node) -> bool:
     """Return whether a node is a running replica that may be given a vote."""
-    policy = policy_in(node.description)
+    policy = replica_policy(node.description)
     return (
         policy is not None and policy.is_listed and node.should_be_manager and not has_stopped(node)
     )
@@ -48,7 +48,7 @@ def wanted_voters(nodes: Iterable[Node]) -> int | None:
 
     The highest value counts, so the number changes only once during a rolling restart.
     """
-    policies = (policy_in(node.description) for node in nodes if not has_stopped(node))
+    policies = (replica_policy(node.description) for node in nodes if not has_stopped(node))
     return max((policy.managers for policy in policies if policy is not None), default=None)
 
 
@@ -70,7 +70,7 @@ class MemberState:
 
     @property
     def policy(self) -> ReplicaPolicy | None:
-        return policy_in(self.node.description)
+        return replica_policy(self.node.description)
 
     @property
     def has_failed(self) -> bool:
@@ -94,7 +94,7 @@ def member_states(
     """Return the states of the members whose ``nodes`` are given by member id, as seen at the
     cluster time ``now`` by a leader that has led for ``led_s`` seconds."""
     status, active = replica.status(), replica.active_members()
-    followers = {one.id: one for one in status.followers}
+    followers = {follower.id: follower for follower in status.followers}
     latest = max((node.version for node in nodes.values()), default=0)
     states = []
     for id, node in nodes.items():
@@ -123,9 +123,9 @@ def vote_changes(
     members: Sequence[MemberState], now: float
 ) -> Iterator[PromoteMember | DemoteMember]:
     """Yield the changes of votes that are needed and safe now, the most urgent first."""
-    voters = [one for one in members if one.is_voter]
+    voters = [member for member in members if member.is_voter]
     for member in _members_to_change(members, now):
-        others = [one for one in voters if one is not member]
+        others = [voter for voter in voters if voter is not member]
         if member.is_voter and not member.is_leader and keeps_quorum(others):
             yield DemoteMember(member.id)
         elif not member.is_voter and member.is_current and keeps_quorum([*others, member]):
@@ -135,34 +135,41 @@ def vote_changes(
 def keeps_quorum(voters: Sequence[MemberState]) -> bool:
     """Return whether these voters could commit now. Raft's own check would still count a member
     that crashed a moment ago."""
-    return 2 * sum(one.is_current for one in voters) > len(voters)
+    return 2 * sum(voter.is_current for voter in voters) > len(voters)
 
 
 def _members_to_change(members: Sequence[MemberState], now: float) -> Iterator[MemberState]:
     """Yield the members whose vote should change, by the rules in the module's docstring."""
-    wanted = wanted_voters(one.node for one in members)
+    wanted = wanted_voters(member.node for member in members)
     if wanted is None:
         return
-    voters = [one for one in members if one.is_voter]
-    spares = [one for one in members if not one.is_voter and _is_spare(one)]
-    failed = [one for one in voters if one.has_failed]
-    leaving = [one for one in voters if one.is_leaving(now)]
-    staying = [one for one in voters if not one.has_failed and not one.is_leaving(now)]
+    voters = [member for member in members if member.is_voter]
+    spares = [member for member in members if not member.is_voter and _is_spare(member)]
+    failed = [voter for voter in voters if voter.has_failed]
+    leaving = [voter for voter in voters if voter.is_leaving(now)]
+    staying = [voter for voter in voters if not voter.has_failed and not voter.is_leaving(now)]
     if len(voters) + len(spares) > wanted:
         yield from failed
     if len(staying) < wanted:
         yield from spares
     if len(voters) > wanted:
         yield from leaving
-    elif not spares and any(one.is_active and not has_stopped(one.node) for one in staying):
-        elastic = [one for one in leaving if one.policy is not None and one.policy.is_elastic]
+    elif not spares and any(voter.is_active and not has_stopped(voter.node) for voter in staying):
+        elastic = [
+            voter for voter in leaving if voter.policy is not None and voter.policy.is_elastic
+        ]
         if elastic:
             # Demote unresponsive voters first, so that they never end up with half of the votes.
-            yield from (one for one in voters if one.policy is not None and not one.is_active)
+            yield from (
+                voter for voter in voters if voter.policy is not None and not voter.is_active
+            )
             yield from elastic
     if len(staying) > wanted:
-        replicas = [one for one in staying if one.policy is not None]
-        yield from sorted(replicas, key=lambda one: (one.is_current, may_vote(one.node), -one.id))
+        replicas = [candidate for candidate in staying if candidate.policy is not None]
+        yield from sorted(
+            replicas,
+            key=lambda candidate: (candidate.is_current, may_vote(candidate.node), -candidate.id),
+        )
 
 
 def _is_spare(member: MemberState) -> bool:
@@ -184,10 +191,10 @@ def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
 
 def has_enough_replicas(members: Sequence[MemberState]) -> bool:
     """Return whether a new swarm has been replicated to as many replicas as its leader expects."""
-    policy = next((one.policy for one in members if one.is_leader), None)
+    policy = next((member.policy for member in members if member.is_leader), None)
     if policy is None:
         return True
-    caught_up = [one for one in members if one.is_caught_up]
+    caught_up = [member for member in members if member.is_caught_up]
     expected = policy.bootstrap_expect
-    voters = sum(one.is_voter for one in caught_up)
+    voters = sum(member.is_voter for member in caught_up)
     return len(caught_up) >= expected and voters >= min(expected, policy.managers)

@@ -60,8 +60,11 @@ def lasting_obstacles(
     for task in tasks:
         by_reason.setdefault(task.err, task)
     found = tuple(explain_task(view, task, make_scheduler) for task in by_reason.values())
-    found = tuple(attrs.evolve(one, reason=one.reason or one.lacks) for one in found)
-    return found if all(one.reason for one in found) else ()
+    found = tuple(
+        attrs.evolve(explanation, reason=explanation.reason or explanation.lacks)
+        for explanation in found
+    )
+    return found if all(explanation.reason for explanation in found) else ()
 
 
 def _has_stopping_task(view: Reader, service_id: str) -> bool:
@@ -129,7 +132,7 @@ def _may_get_node(
 
 def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
     """Return whether the task gets its addresses once the tasks that are leaving are gone."""
-    if any(awaits_subnets(one) and not one.ipam_error for one in view.networks()):
+    if any(awaits_subnets(network) and not network.ipam_error for network in view.networks()):
         return True  # an IPAM driver is about to answer
     gone = [other for other in view.tasks() if other.networks and leaving(other)]
     return bool(gone) and Allocator.rebuild(view, 0.0).obstacle(view, task, gone) is None

@@ -201,8 +201,8 @@ class WhatIf(Serializable):
         """Return plain JSON data, with ``placement`` as in ``pyswarm plan --json``."""
         return {
             "changes": [
-                {"kind": one.kind, "old": to_json(one.old), "new": to_json(one.new)}
-                for one in self.changes
+                {"kind": change.kind, "old": to_json(change.old), "new": to_json(change.new)}
+                for change in self.changes
             ],
             "placement": plan_to_dict(self.placement),
             "warning": self.warning,
@@ -280,7 +280,7 @@ class Prediction:
         """Return the effects so far."""
         preview, store = self._preview, self._preview.store
         changes = tuple(preview.decisions.values())
-        tasks = [one for one in changes if one.kind == "task" and one.new is not None]
+        tasks = [change for change in changes if change.kind == "task" and change.new is not None]
         waiting = preview.waiting(t.new for t in tasks if t.old is None or t.old.err != t.new.err)
         names = {service.id: service.spec.name for service in store.services()}
         return WhatIf(
@@ -311,12 +311,14 @@ def what_if(
     first = prediction.result()
     if not first.unmet:
         return first
-    ids = {one.task.id: None for one in first.placement.assignments}
-    ids |= {one.task.id: None for one in first.unmet}
+    ids = {assignment.task.id: None for assignment in first.placement.assignments}
+    ids |= {pending.task.id: None for pending in first.unmet}
     # Runs one turn, because the generator yields before each.
     list(islice(prediction.settle_in_steps(), 2))
     plan = prediction.result().placement
-    tasks = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
+    tasks = [assignment.task for assignment in plan.assignments] + [
+        pending.task for pending in plan.pending
+    ]
     planned = [task for task in tasks if task.id in ids]
     return attrs.evolve(first, placement=Plan(plan.scheduler, planned, plan.service_names))
 
@@ -353,7 +355,7 @@ def _apply_hypothesis(
             control.run(tx, UpdateService(service.id, service.version, spec), context)
         case Rebalance(services, max_moves):
             moves = plan_moves(tx, services, max_moves, tx.now, make_scheduler)
-            marks = tuple((one.task_id, one.target_id) for one in moves)
+            marks = tuple((move.task_id, move.target_id) for move in moves)
             control.run(tx, MoveTasks(marks), context)
         case Together():
             control.run(tx, change, context)
@@ -375,7 +377,7 @@ def _selected_nodes(tx: Transaction, change: Drain | Lose) -> list[Node]:
         selected[node.id] = node
     constraints = [Constraint.parse(text) for text in change.where]
     for node in tx.nodes() if constraints else ():
-        if all(one.matches(node) for one in constraints):
+        if all(constraint.matches(node) for constraint in constraints):
             selected[node.id] = node
     if not selected:
         raise NotFound("no node matches", hint=f"where: {', '.join(change.where) or 'nothing'}")

@@ -380,11 +380,11 @@ class Allocator:
         self, tx: Transaction, kind: str, allocate: Callable[[Transaction, Any], None]
     ) -> None:
         while self._dirty[kind] and tx.room > 0:  # serving one may free what another needs
-            for one in sorted(self._take_dirty(kind, tx), key=_age):
+            for obj in sorted(self._take_dirty(kind, tx), key=_age):
                 if tx.room <= 0:
-                    self._dirty[kind][one.id] = None
+                    self._dirty[kind][obj.id] = None
                 else:
-                    allocate(tx, one)
+                    allocate(tx, obj)
 
     def _allocate_service(self, tx: Transaction, service: Service) -> None:
         """Allocate everything that the service's spec requests, or nothing."""

@@ -30,7 +30,7 @@ from pyswarm.model import (
 from pyswarm.model.backoff import STEADY_S, ended_by_itself, exited_early
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
-from pyswarm.model.replicas import has_stopped, policy_in
+from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.states import TaskOrigin
 from pyswarm.orchestrator.conditions import (
     has_never_run,
@@ -117,19 +117,19 @@ def summarize(
     """Summarize a service from all its tasks and the swarm's nodes by id. A task on a node that is
     not ready does not count as running."""
     if service.job_status is not None:
-        tasks = [one for one in tasks if one.job_iteration == service.job_status.iteration]
+        tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
     reported = [x for x in tasks if x.desired_state <= TaskState.COMPLETE and _is_serving(x)]
-    serving = [one for one in reported if not _is_absent(nodes, one.node_id)]
+    serving = [task for task in reported if not _is_absent(nodes, task.node_id)]
     slots = _slots(service, tasks)
     has_no_node = is_pinned(service) and not slots and not has_never_run(service)
     stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
     wanted = _wanted(service, len(slots or stranded))
-    unfinished = [one for one in slots if not _has_completed(service, one)]
+    unfinished = [task for task in slots if not _has_completed(service, task)]
     completed = min(len(slots) - len(unfinished), wanted)
     is_completed = completed == wanted > 0
     if is_job(service):  # it may run fewer tasks at a time than it needs in total
         is_idle = not unfinished and completed < wanted and not has_never_run(service)
-        is_short = is_idle or any(one.state is not TaskState.RUNNING for one in unfinished)
+        is_short = is_idle or any(task.state is not TaskState.RUNNING for task in unfinished)
     else:
         is_short = len(serving) + completed < wanted
 
@@ -148,8 +148,8 @@ def summarize(
         if len(serving) < len(reported):
             obstacle = "it has tasks on a node that is not ready"
         elif is_short and not (is_job(service) and service.after):
-            served = {_slot_of(service, one) for one in serving}
-            missing = [one for one in unfinished if _slot_of(service, one) not in served]
+            served = {_slot_of(service, task) for task in serving}
+            missing = [task for task in unfinished if _slot_of(service, task) not in served]
             deadline, cause = _first_overdue(service, tasks, missing, nodes)
             obstacle, until = (cause, 0.0) if now >= deadline else ("", deadline)
     return ServiceSummary(
@@ -183,7 +183,7 @@ def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
     """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` says that it is a
     manager that does not answer. A drained worker is in maintenance, and may be in any state.
     An elastic replica without a vote may have left for good, as after every deployment."""
-    name, policy = node.hostname or node.id, policy_in(node.description)
+    name, policy = node.hostname or node.id, replica_policy(node.description)
     is_spare = node.manager is not None and not node.manager.is_voter
     if is_spare and policy is not None and policy.is_elastic and has_stopped(node):
         return ""
@@ -231,9 +231,9 @@ def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
     """Return one task for each slot: the one that should run, or else the last one if it has ended
     on its own."""
     by_node, newest = is_pinned(service), dict[int | str, Task]()
-    for one in sorted(tasks, key=lambda t: (t.desired_state <= TaskState.COMPLETE, t.created_at)):
-        if one.desired_state is not TaskState.REMOVE:
-            newest[one.node_id if by_node else one.slot] = one
+    for task in sorted(tasks, key=lambda t: (t.desired_state <= TaskState.COMPLETE, t.created_at)):
+        if task.desired_state is not TaskState.REMOVE:
+            newest[task.node_id if by_node else task.slot] = task
     ended = (TaskState.COMPLETE, *FAILED)
     return [t for t in newest.values() if t.desired_state <= TaskState.COMPLETE or t.state in ended]
 
@@ -244,15 +244,15 @@ def _without_recovered(
     """Leave out the failures after which their slot had a working task, because they do not explain
     why tasks are missing now."""
     worked_until: dict[int | str, float] = {}
-    for one in tasks:
-        if one.state >= TaskState.RUNNING and not _has_failed(one):
-            is_running = one.state is TaskState.RUNNING and not _is_absent(nodes, one.node_id)
-            slot, until = _slot_of(service, one), inf if is_running else one.status_at
+    for task in tasks:
+        if task.state >= TaskState.RUNNING and not _has_failed(task):
+            is_running = task.state is TaskState.RUNNING and not _is_absent(nodes, task.node_id)
+            slot, until = _slot_of(service, task), inf if is_running else task.status_at
             worked_until[slot] = max(until, worked_until.get(slot, 0.0))
     return [
-        one
-        for one in tasks
-        if not _has_failed(one) or one.status_at >= worked_until.get(_slot_of(service, one), 0.0)
+        task
+        for task in tasks
+        if not _has_failed(task) or task.status_at >= worked_until.get(_slot_of(service, task), 0.0)
     ]
 
 
@@ -262,7 +262,7 @@ def _first_overdue(
     """Return the time from which a service's lack of tasks is a problem, and its description.
     ``missing`` has the current task of each slot that does not serve."""
     if not missing:  # the leader, or a Docker manager, may not have created the tasks yet
-        changed_at = max([service.updated_at, *(one.updated_at for one in tasks)])
+        changed_at = max([service.updated_at, *(task.updated_at for task in tasks)])
         return changed_at + START_S, "some of its tasks were stopped, and are not restarted"
     task = min(missing, key=_start_deadline)
     node = nodes.get(task.node_id)
@@ -303,9 +303,9 @@ def _no_node_because(service: Service, nodes: Mapping[str, Node]) -> str:
     from pyswarm.orchestrator.fit import meets_constraints
 
     constraints = service.spec.task.placement.constraints
-    matching = [one for one in nodes.values() if meets_constraints(one, constraints)]
+    matching = [node for node in nodes.values() if meets_constraints(node, constraints)]
     tolerations = policy_of(service.spec).tolerations
-    refusals = sorted(_refusal(one, tolerations) for one in matching)
+    refusals = sorted(_refusal(node, tolerations) for node in matching)
     if not refusals or "" in refusals:  # an available node fails a constraint on its neighbours
         listed = ", ".join(constraints)
         return (
@@ -350,17 +350,18 @@ def specific_reason(found: Explanation) -> str:
 
     Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
     """
-    rejected = [one for some in found.rejections.values() for one in some]
-    fewest = min((len(one.also) for one in rejected), default=0)
+    rejected = [rejection for some in found.rejections.values() for rejection in some]
+    fewest = min((len(rejection.also) for rejection in rejected), default=0)
     closest = (
-        [one for one in some if len(one.also) == fewest] for some in found.rejections.values()
+        [rejection for rejection in some if len(rejection.also) == fewest]
+        for some in found.rejections.values()
     )
     return "; ".join(_lack(some, len(rejected)) for some in closest if some) or found.reason
 
 
 def _lack(rejected: list[Rejected], nodes: int) -> str:
     """Describe what the nodes that one filter rejected lack."""
-    needs = dict.fromkeys(" and ".join(NEED.findall(one.missing)) for one in rejected)
+    needs = dict.fromkeys(" and ".join(NEED.findall(rejection.missing)) for rejection in rejected)
     if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
         who = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
         return f"needs {next(iter(needs))}, which {who}"
@@ -405,8 +406,8 @@ def place_of(task: Task) -> tuple[str, int | str]:
 
 def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
     """Return why the latest failed task of each slot or node failed, by :func:`place_of`."""
-    failed = sorted((one for one in tasks if _has_failed(one)), key=lambda one: one.status_at)
-    return {place_of(one): describe_problem(one) for one in failed}
+    failed = sorted((task for task in tasks if _has_failed(task)), key=lambda task: task.status_at)
+    return {place_of(task): describe_problem(task) for task in failed}
 
 
 def failed_before(retry: str, why: str) -> str:
@@ -420,15 +421,15 @@ def trouble_of(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
     Failures under another spec than ``spec_version``, and those that a node caused, do not extend
     ``until``, so they count only while tasks are missing.
     """
-    troubled = [one for one in tasks if is_trouble(one)]
+    troubled = [task for task in tasks if is_trouble(task)]
     last = latest(troubled)
     if last is None:
         return _deleted_failure(tasks, spec_version)
-    failed = [one for one in troubled if _has_failed(one) and one.spec_version == spec_version]
-    places = {one.slot or one.node_id for one in failed}
+    failed = [task for task in troubled if _has_failed(task) and task.spec_version == spec_version]
+    places = {task.slot or task.node_id for task in failed}
     is_repeated = last in failed and len(failed) > len(places)
     own = filter(ended_by_itself, failed)
-    until = max((one.status_at + _quiet_s(one) for one in own), default=0.0)
+    until = max((task.status_at + _quiet_s(task) for task in own), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 
 
@@ -436,13 +437,13 @@ def _deleted_failure(tasks: Iterable[Task], spec_version: int) -> Diagnosis | No
     """Return the failure that the latest restarted task records. With a history limit below 2, the
     failed task itself is deleted at once."""
     restarted = [
-        one
-        for one in tasks
-        if (one.failed_before or one.failures)
-        and one.spec_version == spec_version
-        and one.desired_state <= TaskState.COMPLETE
+        task
+        for task in tasks
+        if (task.failed_before or task.failures)
+        and task.spec_version == spec_version
+        and task.desired_state <= TaskState.COMPLETE
     ]
-    task = max(restarted, key=lambda one: one.created_at, default=None)
+    task = max(restarted, key=lambda task: task.created_at, default=None)
     if task is None:
         return None
     is_repeated = max(task.failed_before, len(task.failures)) > 1

@@ -149,8 +149,11 @@ class _FreeResources:
     def _take_generic(self, task: Task) -> bool:
         """Subtract the task's generic resources; False if the node no longer has them."""
         units, assigned = self.generic, task.assigned_generic
-        if not all(one.kind in units and units[one.kind].can_hold(one) for one in assigned):
+        if not all(
+            resource.kind in units and units[resource.kind].can_hold(resource)
+            for resource in assigned
+        ):
             return False
-        for one in assigned:
-            units[one.kind].hold(one, 1)
+        for resource in assigned:
+            units[resource.kind].hold(resource, 1)
         return True

@@ -140,7 +140,7 @@ def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, s
             return ""
         if new.state > TaskState.RUNNING:
             return ""
-        named = Reason(because.code, tuple(nodes.get(str(one), one) for one in because.args))
+        named = Reason(because.code, tuple(nodes.get(str(part), part) for part in because.args))
         return f"{name} is being stopped: {sentence(named)}"
     if new.state in STEPS or (new.state <= TaskState.PENDING and not new.err):
         return ""

@@ -153,7 +153,7 @@ class Jobs:
             run = self._runs[service.id] = Run(iteration, current)
         for slot in run.touched:
             held = tasks_of_slot(tx, service, slot, "")
-            run.set(slot, slot_state([one for one in held if one.job_iteration == iteration]))
+            run.set(slot, slot_state([task for task in held if task.job_iteration == iteration]))
         run.touched.clear()
         return run
 

@@ -30,7 +30,7 @@ class KeyManager:
     def rebuild(cls, view: Reader, now: float) -> KeyManager:
         """Start from the networks in the store."""
         self = cls()
-        self._encrypted = {one.id: None for one in view.networks() if one.is_encrypted}
+        self._encrypted = {network.id: None for network in view.networks() if network.is_encrypted}
         self._read(view)
         return self
 

@@ -97,7 +97,8 @@ class Leases:
         mark = self._journal.checkpoint()
         try:
             configs = tuple(
-                _allocate_config(self._pool, one, network.spec.ingress) for one in wanted
+                _allocate_config(self._pool, requested, network.spec.ingress)
+                for requested in wanted
             )
             if network.spec.driver == "overlay":
                 state[VXLAN_OPTION] = self._vxlan_ids(network, len(configs))

@@ -53,10 +53,10 @@ class OwnedObjects:
         """Find the objects whose owner is gone."""
         made = cls()
         for kind in OWNABLE_KINDS:
-            for one in view.all(kind):
-                if one.owner and not owner_exists(view, one.owner):
-                    name = made._ownerless[kind, one.id] = one.owner if "/" in one.owner else ""
-                    made._is_due |= _is_removable(view, kind, one) or bool(_new_owner(view, name))
+            for obj in view.all(kind):
+                if obj.owner and not owner_exists(view, obj.owner):
+                    name = made._ownerless[kind, obj.id] = obj.owner if "/" in obj.owner else ""
+                    made._is_due |= _is_removable(view, kind, obj) or bool(_new_owner(view, name))
         return made
 
     def wake_at(self) -> float | None:
@@ -77,8 +77,8 @@ class OwnedObjects:
     def _note(self, tx: Transaction, owner: Resource | Lock) -> None:
         name = owner.spec.name if isinstance(owner, Resource) else ""
         for kind in OWNABLE_KINDS:
-            for one in tx.select(kind, "owner", owner.id):
-                self._ownerless[kind, one.id] = name
+            for obj in tx.select(kind, "owner", owner.id):
+                self._ownerless[kind, obj.id] = name
 
     def _collect(self, tx: Transaction) -> bool:
         """Make one pass; return whether another one may find more."""

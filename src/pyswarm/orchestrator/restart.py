@@ -183,7 +183,7 @@ class Restarts:
             return
         siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
         if task.job_iteration is not None:
-            siblings = [one for one in siblings if one.job_iteration == task.job_iteration]
+            siblings = [other for other in siblings if other.job_iteration == task.job_iteration]
         kept_room = resources_to_keep(tx, [task])
         if (existing := _successor(tx, service, siblings)) is not None:
             if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
@@ -251,11 +251,11 @@ def _is_policy_applicable(service: Service, task: Task, node: Node | None) -> bo
 def _successor(view: Reader, service: Service, siblings: Sequence[Task]) -> Task | None:
     """Return the slot's live task of the current spec, if it already has one. A start-first update
     creates it while the old task, which has now ended, still runs."""
-    others = [one for one in siblings if is_wanted(one) and not has_ended(one)]
+    others = [other for other in siblings if is_wanted(other) and not has_ended(other)]
     if not others:
         return None
     outdated = Outdated(service)
-    return next((one for one in others if not outdated(one, view)), None)
+    return next((other for other in others if not outdated(other, view)), None)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

@@ -80,7 +80,7 @@ class Pipeline:
         return self._give(self._given)
 
     def _give(self, after: int) -> list[Ready]:
-        given = [one for one in self.waiting if one.must_sync and one.number > after]
+        given = [queued for queued in self.waiting if queued.must_sync and queued.number > after]
         if given:
             self._given = given[-1].number
         return given

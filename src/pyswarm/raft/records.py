@@ -401,7 +401,7 @@ def _form_of(state: HardState) -> tuple[Any, ...]:
 
 def _hard_state(term: int, vote: int | None, epoch: int, starts: Any = (0, ())) -> HardState:
     own, known = starts
-    return HardState(term, vote, epoch, Starts(own, tuple([Start(*one) for one in known])))
+    return HardState(term, vote, epoch, Starts(own, tuple([Start(*start) for start in known])))
 
 
 def encode_entries(entries: Sequence[Entry]) -> list[tuple[int, bytes]]:

@@ -100,14 +100,18 @@ def on_started(s: State, m: Started) -> None:
         return
     if s.mark and m.from_ not in s.start_acked_by:
         s.announce_at = s.now  # the sender is up: announce this start to it now
-    known = next((one for one in s.starts.known if one.member == m.from_), None)
+    known = next((start for start in s.starts.known if start.member == m.from_), None)
     start = Start(m.from_, m.number, m.mark)
     if known is not None and start != known and start.number <= known.number:
         s.send(StartReply(m.from_, s.id, 0, s.epoch, m.mark, False))
         return
     if start != known:
         was_removed = s.log.committed_configuration.was_removed
-        others = [one for one in s.starts.known if one is not known and not was_removed(one.member)]
+        others = [
+            other
+            for other in s.starts.known
+            if other is not known and not was_removed(other.member)
+        ]
         s.set_starts(Starts(s.starts.own, (*others, start)))
     s.promise(StartReply(m.from_, s.id, 0, s.epoch, m.mark, True))
 
@@ -141,7 +145,9 @@ def report_lost_disks(s: State, ready: Ready) -> Ready:
     """Return ``ready`` with the members whose disks are older copies. If this member is one of
     them, leave out everything else."""
     if s.forgot:
-        announcements = [one for one in ready.messages if type(one) is Started and not one.number]
+        announcements = [
+            message for message in ready.messages if type(message) is Started and not message.number
+        ]
         return Ready(ready.number, messages=tuple(announcements), lost_disks=s.lost_disks)
     lost, s.lost_disks = s.lost_disks, ()
     return attrs.evolve(ready, lost_disks=lost)

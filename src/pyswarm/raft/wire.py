@@ -189,11 +189,15 @@ class MessageSchema:
     __slots__ = ("inner", "numbers", "types")
 
     def __init__(self, annotations: Sequence[Any]) -> None:
-        self.types: tuple[type, ...] = tuple(_TYPES[one] for one in annotations)
+        self.types: tuple[type, ...] = tuple(_TYPES[annotation] for annotation in annotations)
         self.numbers: Callable[[tuple[Any, ...]], tuple[int, ...]] = itemgetter(
             *[position for position, type in enumerate(self.types) if type is int]
         )
-        inner = [(at, _READERS[one]) for at, one in enumerate(annotations) if one in _READERS]
+        inner = [
+            (at, _READERS[annotation])
+            for at, annotation in enumerate(annotations)
+            if annotation in _READERS
+        ]
         assert len(inner) <= 1
         self.inner: tuple[int, Callable[[Any], Any]] | None = inner[0] if inner else None
         """The position and decoder of the field that needs one, or None."""

@@ -562,7 +562,9 @@ class RaftNode(Generic[R_co]):
             self._apply_ready(deferred.popleft())
         elif (index := snapshots.step()) is not None:
             self._applied = index
-            for covered in [one for one in self._waiting if one <= index]:
+            for covered in [
+                waiting_index for waiting_index in self._waiting if waiting_index <= index
+            ]:
                 self._waiting.pop(covered).answer(None, lost_error())
 
     def _apply_or_defer(self, ready: Ready) -> None:
@@ -690,7 +692,7 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
     except BaseExceptionGroup as group:
         failure = node.failure
         if failure is not None:
-            others = group.split(lambda one: one is failure or one.__cause__ is failure)[1]
+            others = group.split(lambda error: error is failure or error.__cause__ is failure)[1]
             if others is None:  # only the failure and its effects
                 if isinstance(failure, MachineFailed):
                     raise failure.group() from None

@@ -170,12 +170,14 @@ def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
     options = dict(options)
     admission = options["admission"] = admission_functions(options.get("admission", ()))
     drivers = options["ipam"] = checked_drivers(options.get("ipam", {}))
-    names = [ADMISSION + plugin_name(one) for one in admission] + [IPAM + one for one in drivers]
+    names = [ADMISSION + plugin_name(function) for function in admission] + [
+        IPAM + driver_name for driver_name in drivers
+    ]
     if "strategy" in options or "filters" in options:
         strategy = strategy_of(options.pop("strategy", None))
-        filters = [as_filter(one) for one in options.pop("filters", ())]
+        filters = [as_filter(custom_filter) for custom_filter in options.pop("filters", ())]
         options["make_scheduler"] = scheduler_maker(strategy, filters)
-        names += [FILTER + plugin_name(one) for one in filters]
+        names += [FILTER + plugin_name(custom_filter) for custom_filter in filters]
         # Every manager has the built-in strategies.
         if type(strategy) not in map(type, STRATEGIES.values()):
             names.append(STRATEGY + plugin_name(strategy))
@@ -187,7 +189,9 @@ def check_storage(storage: object, state_dir: object) -> None:
     if state_dir is not None:
         raise InvalidArgument("give a state_dir or a storage, not both")
     methods = [getattr(storage, name, None) for name in ("load", "write")]
-    if isinstance(storage, type) or not all(callable(one) and not is_async(one) for one in methods):
+    if isinstance(storage, type) or not all(
+        callable(method) and not is_async(method) for method in methods
+    ):
         raise InvalidArgument(
             f"not a storage: {storage!r}",
             hint="it needs the plain methods load() and write(); see pyswarm.storage.Storage",
@@ -458,7 +462,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
             return await _create_node(
                 *(settings, disk, location, executor, description, identity),
                 availability=settings.availability,
-                managers=reply.managers or tuple(ManagerAddress("", one) for one in remotes),
+                managers=reply.managers or tuple(ManagerAddress("", remote) for remote in remotes),
             )
 
     return prepare

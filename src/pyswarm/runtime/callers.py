@@ -30,5 +30,5 @@ def current_caller(machine: NodeMachine) -> Caller:
 @lru_cache(maxsize=256)  # needed for every request
 def _on_node(caller: Caller, node_id: str, name: str) -> Caller:
     # Both names come from the operating system, so they may not be valid Unicode.
-    name, user = (truncated(one, NAME_CHARACTERS_MAX) for one in (name, caller.user))
+    name, user = (truncated(text, NAME_CHARACTERS_MAX) for text in (name, caller.user))
     return attrs.evolve(caller, node_id=node_id, node_name=name, user=user)

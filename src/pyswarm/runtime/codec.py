@@ -33,7 +33,7 @@ def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
         stated, addr, content = msgpack.unpackb(data)
         sender = None
         if stated is not None:
-            node_id, role, swarm_id = (wire.check_plain(one, str) for one in stated)
+            node_id, role, swarm_id = (wire.check_plain(part, str) for part in stated)
             sender = Identity(node_id, Role[role], swarm_id)
     except (ValueError, TypeError, KeyError, msgpack.UnpackException):
         raise InvalidArgument("the data is not a message from encode_message()") from None

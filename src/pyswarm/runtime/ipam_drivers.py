@@ -79,7 +79,10 @@ class IpamDrivers:
         """Return the id and driver of each network that needs a call."""
         store = self._node.store
         waiting = filter(awaits_subnets, store.networks())
-        return [*((one.id, one.spec.ipam.driver) for one in waiting), *store.swarm.subnet_releases]
+        return [
+            *((network.id, network.spec.ipam.driver) for network in waiting),
+            *store.swarm.subnet_releases,
+        ]
 
     async def _serve(self, network_id: str, name: str) -> None:
         node, pauses = self._node, backoffs(RETRY_FIRST_S, RETRY_MAX_S)

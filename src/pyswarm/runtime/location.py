@@ -69,7 +69,7 @@ class Location:
                 await expiry.renew_from_store(credentials, store, now, self.network.external_ca),
             )
         except SwarmError as problem:
-            if all(one.node_id == record.identity.node_id for one in record.managers):
+            if all(manager.node_id == record.identity.node_id for manager in record.managers):
                 raise CertificateExpired(
                     f"the certificate has expired and cannot be renewed: {problem.message}",
                     hint="nothing was changed; check this host's clock, and that the swarm's "

@@ -61,8 +61,8 @@ class RecoveredState:
         record, log = self.record, self.log
         if record is None or log is None or log.snapshot is not None:
             return False
-        others = any(one.node_id != record.identity.node_id for one in record.managers)
-        return not others and not any(one.kind is EntryKind.NORMAL for one in log.entries)
+        others = any(manager.node_id != record.identity.node_id for manager in record.managers)
+        return not others and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)
 
 
 class Disk:

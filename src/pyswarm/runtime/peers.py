@@ -54,7 +54,7 @@ class PeerList:
             raise InvalidArgument(f"invalid peers: {shown(peers)}", hint=EXAMPLE)
         if not listen.port:
             raise InvalidArgument("listen_addr needs a fixed port, at which the peers find it")
-        entries = tuple(dict.fromkeys(_parse_entry(one, listen.port) for one in given))
+        entries = tuple(dict.fromkeys(_parse_entry(peer, listen.port) for peer in given))
         count = len(entries) if managers is None else managers
         parsed = cls(entries, count, listen, derive_keys(secret))
         if parsed.is_single_dns_name and managers is None:
@@ -89,7 +89,7 @@ class PeerList:
             except (OSError, trio.TooSlowError):
                 unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
             else:
-                named.extend(HostPort(str(one[4][0]), entry.port) for one in found)
+                named.extend(HostPort(str(addr[4][0]), entry.port) for addr in found)
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:
@@ -107,7 +107,7 @@ class PeerList:
     def own_host(self, addrs: Iterable[str]) -> str | None:
         """Return the IP address at which the replicas at ``addrs`` would reach this one, or None if
         they are all on the loopback interface."""
-        remote = [one for one in map(split, sorted(addrs)) if not is_loopback(one)]
+        remote = [addr for addr in map(split, sorted(addrs)) if not is_loopback(addr)]
         if not remote or is_loopback(self.listen):
             return None
         if not self.listen.is_any:
@@ -122,8 +122,8 @@ class PeerList:
 
     def has_host(self, name: str) -> bool:
         """Return whether an entry names this host, as ``web-0.app`` does the host ``web-0``."""
-        names = (one.host for one in self.entries if one.port == self.listen.port)
-        return any(not is_ip(one) and f"{one}.".startswith(f"{name.lower()}.") for one in names)
+        names = (entry.host for entry in self.entries if entry.port == self.listen.port)
+        return any(not is_ip(host) and f"{host}.".startswith(f"{name.lower()}.") for host in names)
 
     async def survey(
         self, addrs: Iterable[str], node_id: str = ""

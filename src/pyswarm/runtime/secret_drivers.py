@@ -193,7 +193,7 @@ class SecretDrivers:
 
 def _needs_driver(message: Any) -> bool:
     return isinstance(message, Assignments) and any(
-        isinstance(one.payload, Driven) for one in message.dependencies
+        isinstance(dependency.payload, Driven) for dependency in message.dependencies
     )
 
 

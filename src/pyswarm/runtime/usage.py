@@ -76,7 +76,7 @@ class UsageBroker(Broker):
             async with trio.open_nursery() as nursery:
                 for node_id, ids in by_node.items():
                     nursery.start_soon(ask, node_id, tuple(ids))
-        return sorted(found, key=lambda one: one.task_id)
+        return sorted(found, key=lambda usage: usage.task_id)
 
     async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:
         if node_id == self._node.machine.node_id:

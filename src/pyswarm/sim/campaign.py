@@ -99,8 +99,8 @@ def run(
             settled.append(history.settled_s)
             _add(faults, history.faults)
             violations.extend(
-                {"seed": history.seed, "invariant": one.invariant, "message": str(one)}
-                for one in history.violations
+                {"seed": history.seed, "invariant": violation.invariant, "message": str(violation)}
+                for violation in history.violations
             )
             if on_history is not None:
                 on_history(history)

@@ -98,7 +98,9 @@ def next_root(name: str, *, external: bool = False) -> RootRotation:
 def newest_store(world: World) -> Store | None:
     """Return the newest store of any manager."""
     machines = [host.machine for host in world.managers()]
-    stores = [one.store for one in machines if one is not None and one.store.has_swarm]
+    stores = [
+        machine.store for machine in machines if machine is not None and machine.store.has_swarm
+    ]
     return max(stores, key=lambda store: store.version, default=None)
 
 
@@ -234,7 +236,7 @@ class Certificates:
         if machine.manager is not None and holder.certificate.role is Role.MANAGER:
             signers: Sequence[str] = (host.addr,)
         else:
-            signers = [one.addr for one in machine.managers if one.addr != host.addr]
+            signers = [manager.addr for manager in machine.managers if manager.addr != host.addr]
         self._request_certificate(host, holder, signers, forced)
 
     def _request_certificate(

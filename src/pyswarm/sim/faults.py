@@ -86,7 +86,9 @@ class Faults:
         """Return these faults, more frequent by a factor, with outages shorter by the same
         factor."""
         spans = [
-            one.name for one in attrs.fields(Faults) if one.name.endswith(("every_s", "max_s"))
+            field.name
+            for field in attrs.fields(Faults)
+            if field.name.endswith(("every_s", "max_s"))
         ]
         spans.remove("clock_skew_max_s")
         return attrs.evolve(self, **{name: getattr(self, name) / times for name in spans})

@@ -44,7 +44,7 @@ class Shrinker:
         """Keep ``plan`` if its history breaks the invariant too; return whether it does."""
         self.tries += 1
         history = self._play(plan, self._seed)
-        if not any(one.invariant == self._wanted for one in history.violations):
+        if not any(violation.invariant == self._wanted for violation in history.violations):
             return False
         self.plan, self.history = plan, history
         return True

@@ -388,7 +388,8 @@ class Simulation:
             elif host.node_id not in sessions:
                 found.append(f"{host.name} has no session")
         seats = {
-            node_of_member(one).node_id: one.voter for one in manager.replica.configuration.members
+            node_of_member(member).node_id: member.voter
+            for member in manager.replica.configuration.members
         }
         for node in store.nodes():
             wanted = node.should_be_manager
@@ -403,7 +404,7 @@ class Simulation:
         if leader is None or leader.machine is None:
             return f"no leader within {CONVERGE_MAX_S * self.world.pace:g} s"
         reasons = unconverged_services(leader.machine.store) + self._unconverged_nodes(leader)
-        reasons += [str(one) for one in check_settled(leader.machine.store)]
+        reasons += [str(violation) for violation in check_settled(leader.machine.store)]
         reasons += self.workload.unsettled(leader.machine.store)
         return "; ".join(reasons[:5])
 

@@ -162,7 +162,7 @@ def _task_networks(task: Task) -> tuple[str, ...]:
 def _service_uses(service: Service) -> tuple[tuple[str, str], ...]:
     task = service.spec.task
     used = [("network", network.target) for network in task.networks]
-    used += [named(one)[:2] for one in references(task)]
+    used += [named(reference)[:2] for reference in references(task)]
     if _publishes(service):
         used.append(("ingress", ""))
     return tuple(dict.fromkeys(used))

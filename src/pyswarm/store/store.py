@@ -213,7 +213,7 @@ class Store(Reader):
         None if the history does not reach back so far."""
         if version < self.compacted:
             return None
-        rows = {kind: dict(one) for kind, one in self._rows().items() if kind != "request"}
+        rows = {kind: dict(rows) for kind, rows in self._rows().items() if kind != "request"}
         stamp = self.stamp
         for commit in reversed(self._history.after(version)):
             stamp = commit.stamp

@@ -63,7 +63,7 @@ def expand(
     """
     if "{{" not in text:
         return text
-    extra = {name: _for_strings(one) for name, one in (functions or {}).items()}
+    extra = {name: _for_strings(function) for name, function in (functions or {}).items()}
     extra.update(converters or {})
     read = _kept if len(text) <= CACHED_TEXT_MAX and not extra else _read
     return _Run(read(text, tuple(extra)), data, extra).output()

@@ -43,7 +43,7 @@ class Translator:
     # -- blocks
 
     def _list(self, tree: Sequence[syntax.Node]) -> list[Any]:
-        return [self._node(one) for one in tree]
+        return [self._node(child) for child in tree]
 
     def _node(self, node: syntax.Node) -> Any:
         match node:

@@ -45,10 +45,10 @@ def type_of(value: object) -> str:
         case Struct():
             return value.type_name
         case Mapping():
-            plain = all(isinstance(one, str) for one in value.values())
+            plain = all(isinstance(element, str) for element in value.values())
             return "map[string]string" if plain else "map[string]interface {}"
         case Sequence():
-            plain = all(isinstance(one, str) for one in value)
+            plain = all(isinstance(item, str) for item in value)
             return "[]string" if plain else "[]interface {}"
     raise Failure(f"templates do not support values of type {type(value).__name__}")
 

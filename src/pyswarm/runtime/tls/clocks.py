@@ -30,8 +30,11 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
     """
     with parse_errors("the manager's certificate"):
         shown = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]
-    begin = max(theirs - BACKDATE_S, *(to_seconds(one.not_valid_before_utc) for one in shown))
-    end = min(to_seconds(one.not_valid_after_utc) for one in shown)
+    begin = max(
+        theirs - BACKDATE_S,
+        *(to_seconds(certificate.not_valid_before_utc) for certificate in shown),
+    )
+    end = min(to_seconds(certificate.not_valid_after_utc) for certificate in shown)
     if begin <= ours <= end:
         return
     problem = "are not valid yet" if ours < begin else "have expired"

@@ -91,7 +91,10 @@ class Credentials:
     def has_signed(self, leaf_der: bytes) -> bool:
         """Return whether a trusted root (or its cross-signed version) issued this certificate."""
         leaf = x509.load_der_x509_certificate(leaf_der)
-        return any(signed_by(leaf, one) for one in load_bundle(self.root_pem + self.coming_pem))
+        return any(
+            signed_by(leaf, certificate)
+            for certificate in load_bundle(self.root_pem + self.coming_pem)
+        )
 
     @classmethod
     def signed_by(

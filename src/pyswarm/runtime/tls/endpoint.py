@@ -364,7 +364,9 @@ class TlsEndpoint:
         if known is None:
             known = self._by_node[node_id] = link or PeerLink(node_id, connection.hello.addr)
         if link is not None:
-            self._by_addr.update({key: known for key, one in self._by_addr.items() if one is link})
+            self._by_addr.update(
+                {key: known for key, other in self._by_addr.items() if other is link}
+            )
             if link is not known:
                 for lane, data in link.queue.take_unsent():
                     known.queue.put(lane, data)

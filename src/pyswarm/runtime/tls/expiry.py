@@ -131,7 +131,7 @@ def authenticate(request: ExpiredCertificateRequest, own: Credentials, now: floa
 def check_no_session(store: Store, node_id: str) -> None:
     """Raise an error unless a node may use an expired certificate. A node with a session has a
     valid certificate, so the request would come from somebody else who has its old key."""
-    if any(one.node_id == node_id for one in store.swarm.revoked):
+    if any(revoked.node_id == node_id for revoked in store.swarm.revoked):
         raise PermissionDenied(REMOVED.format(node_id))
     node = store.node(node_id)
     if node is not None and node.state is NodeState.READY:

@@ -163,5 +163,5 @@ class SendQueue:
             messages.clear()
             if begun is not None:
                 messages.append(begun)
-        self.waiting_bytes = sum(len(one) for lane in self._lanes for one in lane)
+        self.waiting_bytes = sum(len(message) for lane in self._lanes for message in lane)
         return taken

@@ -77,7 +77,9 @@ class Registrar:
         if manager is not None and manager.store.has_swarm:
             listed = manager.store.swarm.revoked
         if listed is not self._revoked[0]:
-            ids = frozenset(one if isinstance(one, str) else one.node_id for one in listed)
+            ids = frozenset(
+                revoked if isinstance(revoked, str) else revoked.node_id for revoked in listed
+            )
             self._revoked = (listed, ids)
         return node_id in self._revoked[1]
 

@@ -133,7 +133,9 @@ class Renewer:
                 renewed = await expiry.renew_from_store(
                     current, machine.manager.store, now, external
                 )
-        others = [one.addr for one in machine.managers if one.node_id != machine.node_id]
+        others = [
+            manager.addr for manager in machine.managers if manager.node_id != machine.node_id
+        ]
         try:
             await self._adopt(renewed or await expiry.renew_from_managers(current, others))
         except expiry.NotAMember as answer:

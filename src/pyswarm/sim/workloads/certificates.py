@@ -154,7 +154,7 @@ class CertificateWorkload(MemberWorkload):
     def _absence(self, store: Store) -> Any:
         """Stop a node for a while, unless the managers would lose their quorum."""
         host = self._rng.choice(list(self._world.up()))
-        seats = [one for one in store.nodes() if one.manager is not None]
+        seats = [node for node in store.nodes() if node.manager is not None]
         node = store.node(host.node_id)
         longest = self._rng.choice(ABSENCES_S)
         if node is None or len(list(self._world.up())) <= MEMBERS_MIN:
@@ -270,9 +270,9 @@ class CertificateWorkload(MemberWorkload):
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let nodes that return too late join again, and repair memberships as an operator
         would."""
-        for one in list(self._world.up()):
-            if self.certificates.is_expired(one):
-                self._rejoin(one)
+        for up_host in list(self._world.up()):
+            if self.certificates.is_expired(up_host):
+                self._rejoin(up_host)
         return super().mend(host, store)
 
     def unsettled(self, store: Store) -> list[str]:

@@ -87,7 +87,7 @@ class ContentionWorkload(PolicyWorkload):
         return CreateService(spec)
 
     def _resize(self, store: Store) -> Any:
-        gangs = [one for one in store.services() if policy_of(one.spec).gang_size]
+        gangs = [service for service in store.services() if policy_of(service.spec).gang_size]
         service = self._rng.choice(gangs) if gangs else self._service(store)
         if service is None or not isinstance(service.spec.mode, Replicated):
             return None
@@ -96,7 +96,7 @@ class ContentionWorkload(PolicyWorkload):
 
     def _rebalance(self, store: Store) -> Any:
         moves = plan_moves(store, now=store.stamp)
-        return MoveTasks(tuple((one.task_id, one.target_id) for one in moves)) if moves else None
+        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
 
 
 def _is_broken(service: Service) -> bool:

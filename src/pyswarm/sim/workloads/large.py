@@ -72,7 +72,9 @@ class LargeWorkload(LifecycleWorkload):
     def _create(self, store: Store) -> CreateService:
         self._name_count += 1
         rng = self._rng
-        secrets = [SecretReference(one.id, one.spec.name, one.id) for one in store.secrets()]
+        secrets = [
+            SecretReference(secret.id, secret.spec.name, secret.id) for secret in store.secrets()
+        ]
         task = TaskSpec(
             container=ContainerSpec("simulated", ("run", "1"), env=ENV, secrets=tuple(secrets)),
             restart=RestartPolicy(delay=0.5),
@@ -86,8 +88,8 @@ class LargeWorkload(LifecycleWorkload):
         """Update every service, and soon kill all tasks, so that the updates roll back together."""
         command = ("run", str(self._rng.below(1000)))
         self._send_all(
-            service_update(one, task=with_container(one.spec, command=command).task)
-            for one in store.services()
+            service_update(service, task=with_container(service.spec, command=command).task)
+            for service in store.services()
         )
         self._world.at(2.0 + 2.0 * self._rng.random(), self._kill_all)
 
@@ -98,4 +100,6 @@ class LargeWorkload(LifecycleWorkload):
 
     def _roll_back_all(self, store: Store) -> None:
         """Send small requests that each write two large specs."""
-        self._send_all(UpdateService(one.id, one.version, None, True) for one in store.services())
+        self._send_all(
+            UpdateService(service.id, service.version, None, True) for service in store.services()
+        )

@@ -101,13 +101,13 @@ class LifecycleWorkload(Workload):
             image="simulated",
             command=("run", "1"),
             secrets=tuple(
-                SecretReference(one.id, one.spec.name, "secret")
-                for one in list(store.secrets())[:1]
+                SecretReference(secret.id, secret.spec.name, "secret")
+                for secret in list(store.secrets())[:1]
                 if rng.chance(0.7)
             ),
             configs=tuple(
-                ConfigReference(one.id, one.spec.name, "config")
-                for one in list(store.configs())[:1]
+                ConfigReference(config_object.id, config_object.spec.name, "config")
+                for config_object in list(store.configs())[:1]
                 if rng.chance(0.7)
             ),
         )

@@ -75,7 +75,9 @@ class LocksWorkload(Workload):
 
     def unsettled(self, store: Store) -> list[str]:
         """Also return the locks that have outlived their callers."""
-        return super().unsettled(store) + [f"{one.id} has not expired" for one in store.all("lock")]
+        return super().unsettled(store) + [
+            f"{lock.id} has not expired" for lock in store.all("lock")
+        ]
 
     def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
         if not isinstance(effect, Published) or effect.commit is None:
@@ -107,7 +109,7 @@ class LocksWorkload(Workload):
         )
 
     def _live_callers(self) -> list[_Caller]:
-        return [one for one in self._callers if one.is_alive(self._world.now)]
+        return [caller for caller in self._callers if caller.is_alive(self._world.now)]
 
     def _acquire(self, store: Store) -> None:
         if len(self._live_callers()) >= CALLERS_MAX:
@@ -152,13 +154,13 @@ class LocksWorkload(Workload):
 
     def _release(self, store: Store) -> None:
         if living := self._live_callers():
-            caller = self._rng.choice([one for one in living if one.token] or living)
+            caller = self._rng.choice([caller for caller in living if caller.token] or living)
             caller.has_ended = True
             self._send(caller, ReleaseLock(caller.id), self._on_answer)
 
     def _write(self, store: Store) -> None:
         """Write through a recent lease, like a caller that has not noticed losing it."""
-        if holders := [one for one in self._callers if one.token][-CALLERS_MAX:]:
+        if holders := [caller for caller in self._callers if caller.token][-CALLERS_MAX:]:
             caller = self._rng.choice(holders)
             self._name_count += 1
             labels = {LOCK_LABEL: caller.name, TOKEN_LABEL: str(caller.token)}

@@ -144,7 +144,7 @@ class MemberWorkload(Workload):
         if len(self._world.hosts) < HOSTS_MAX:
             name = f"late-{len(self._world.hosts)}"
             host = self._world.add_host(name)
-            managers = sum(one.should_be_manager for one in store.nodes())
+            managers = sum(node.should_be_manager for node in store.nodes())
             should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
             self._start_joining(host, Role.MANAGER if should_be_manager else Role.WORKER)
         return None
@@ -173,7 +173,7 @@ class MemberWorkload(Workload):
             return None
         host = self._rng.choice(members)
         if host.machine is not None and host.machine.manager is not None:
-            managers = [one for one in store.nodes() if one.should_be_manager]
+            managers = [manager for manager in store.nodes() if manager.should_be_manager]
             if len(managers) <= MANAGERS_MIN:
                 return None
         self._leaving[host.name] = None
@@ -232,9 +232,9 @@ class MemberWorkload(Workload):
         joining = [host for host in map(self._world.hosts.get, self._waiting) if host is not None]
         asking = {host.addr for host in joining if host.identity is None}
         workers = [
-            one for one in store.nodes() if not one.should_be_manager and one.addr not in asking
+            node for node in store.nodes() if not node.should_be_manager and node.addr not in asking
         ]
-        lost = [one for one in workers if one.state is NodeState.DOWN]
+        lost = [node for node in workers if node.state is NodeState.DOWN]
         chosen = self._rng.choice(lost or workers) if workers else None
         if chosen is None or len(workers) < 2:
             return None
@@ -272,7 +272,11 @@ class MemberWorkload(Workload):
     def wrong(self) -> list[Violation]:
         """Also return a violation for each forged request that was granted."""
         stores = [host.machine.store for host in self._world.managers() if host.machine]
-        forged = any(one.spec.name == FORGED for store in stores for one in store.configs())
+        forged = any(
+            config_object.spec.name == FORGED
+            for store in stores
+            for config_object in store.configs()
+        )
         found = [Violation("only managers ask", "a forged request was granted")] if forged else []
         return super().wrong() + found
 
@@ -309,7 +313,7 @@ class MemberWorkload(Workload):
     def _is_lost(self, host: SimulatedHost, store: Store) -> bool:
         """Return whether all managers that a node knows have left during its absence."""
         assert host.machine is not None
-        known = {one.addr for one in host.machine.managers}
+        known = {manager.addr for manager in host.machine.managers}
         node = store.node(host.node_id)
         seat = host.machine.manager
         seated = node.manager if node is not None else None
@@ -321,14 +325,18 @@ class MemberWorkload(Workload):
 
     def _promotions(self, store: Store) -> Iterator[Any]:
         living = self._remaining_nodes(store)
-        managers = [one for one in living if one.spec.desired_role is Role.MANAGER]
-        others = [one for one in living if one.spec.desired_role is Role.WORKER]
+        managers = [manager for manager in living if manager.spec.desired_role is Role.MANAGER]
+        others = [node for node in living if node.spec.desired_role is Role.WORKER]
         for node in others[: max(0, MANAGERS_MIN - len(managers))]:
             yield node_update(node, desired_role=Role.MANAGER)
 
     def _removals(self, store: Store) -> Iterator[Any]:
         staying = {node.id for node in self._remaining_nodes(store)}
-        staying |= {one.node_id for one in self._world.up() if self._is_still_leaving(one, store)}
+        staying |= {
+            up_host.node_id
+            for up_host in self._world.up()
+            if self._is_still_leaving(up_host, store)
+        }
         for node in store.nodes():
             if node.id in staying:
                 continue

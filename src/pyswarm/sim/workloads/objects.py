@@ -60,7 +60,7 @@ class ObjectWorkload(Workload):
         return CreateObject(KIND, self._rng.choice(NAMES), b"0")
 
     def _close(self, store: Store) -> Any:
-        empty = [one for one in objects_of(store, KIND) if not _balance(one)]
+        empty = [account for account in objects_of(store, KIND) if not _balance(account)]
         if not empty:
             return None
         account = self._rng.choice(empty)
@@ -71,7 +71,7 @@ class ObjectWorkload(Workload):
         if len(accounts) < 2:
             return None
         source = self._rng.choice(accounts)
-        target = self._rng.choice([one for one in accounts if one is not source])
+        target = self._rng.choice([account for account in accounts if account is not source])
         amount = _balance(source) if everything else 1 + self._rng.below(9)
         return Together((_with_amount_added(source, -amount), _with_amount_added(target, amount)))
 
@@ -115,7 +115,7 @@ class ObjectWorkload(Workload):
                     self.changes += 1
                     yield from self._receive(action, account, has_gap)
         self._read_version = store.version
-        if self._seen != {one.id: one for one in objects_of(store, KIND)}:
+        if self._seen != {account.id: account for account in objects_of(store, KIND)}:
             yield f"the watcher has missed a change up to version {store.version}"
 
     def _receive(self, action: str, account: Resource, has_gap: bool) -> Iterator[str]:

@@ -110,7 +110,7 @@ class PlacementWorkload(Workload):
 
     def _placement(self, name: str) -> Placement:
         others = [text for text in CONSTRAINTS if not text.endswith(f" {name}")]
-        return Placement(constraints=tuple(one for one in others if self._rng.chance(0.15)))
+        return Placement(constraints=tuple(other for other in others if self._rng.chance(0.15)))
 
     def _create(self, store: Store) -> Any:
         free = [name for name in NAMES if store.by_name("service", name) is None]
@@ -142,7 +142,7 @@ class PlacementWorkload(Workload):
 
     def _rebalance(self, store: Store) -> Any:
         moves = plan_moves(store, now=store.stamp)
-        return MoveTasks(tuple((one.task_id, one.target_id) for one in moves)) if moves else None
+        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
 
     def unsettled(self, store: Store) -> list[str]:
         return [f"{task.name} is to move" for task in store.tasks() if _is_to_move(task)]
@@ -229,8 +229,10 @@ class SuccessorRunsFirst(CommitCheck):
     def _check(self, task: Task, why: str) -> None:
         node, service = self._objects[task.node_id], self._objects[task.service_id]
         if why == "moved":
-            others = [one for one in self._objects.values() if isinstance(one, Task)]
-            if any(one.takes_over == task.id and one.state is TaskState.RUNNING for one in others):
+            others = [obj for obj in self._objects.values() if isinstance(obj, Task)]
+            if any(
+                other.takes_over == task.id and other.state is TaskState.RUNNING for other in others
+            ):
                 return
         else:
             order = node.spec.labels.get(DRAIN_ORDER, str(service.spec.update.order))

@@ -78,9 +78,9 @@ class ProductionWorkload(Workload):
     def _deploy(self, store: Store) -> Together:
         stack = self.production.stack
         first: list[Step] = []
-        for one in stack.external:
-            if store.by_name(one.kind, one.name) is None:
-                first.append(_external(one.kind, one.name))
+        for external in stack.external:
+            if store.by_name(external.kind, external.name) is None:
+                first.append(_external(external.kind, external.name))
         chosen: dict[tuple[Kind, str], ChosenVersion] = {}
         for name in stack.secrets:
             chosen["secret", name] = ChosenVersion(name, is_new=True, sealed=PAYLOAD)

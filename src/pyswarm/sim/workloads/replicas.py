@@ -207,7 +207,9 @@ class ReplicaWorkload(Workload):
         host, world = rng.choice(self._shuffled(rng)), self._world
         is_running = rng.chance(0.5)
         if is_running:
-            world.network.partition([host.name], [one for one in world.hosts if one != host.name])
+            world.network.partition(
+                [host.name], [node_name for node_name in world.hosts if node_name != host.name]
+            )
         else:
             world.crash(host)
         yield from self._pause(OUTAGE_S)
@@ -326,7 +328,7 @@ class ReplicaWorkload(Workload):
             yield from _until(lambda: host.is_up or world.now >= end)
             world.cancel_join(host)
             return
-        if any(one.disk.record is not None for one in world.hosts.values()):
+        if any(known_host.disk.record is not None for known_host in world.hosts.values()):
             self._violate("one swarm", f"{host.name} founds another")
         world.found(host, is_forming=self._policy.bootstrap_expect > 1)
 
@@ -409,7 +411,7 @@ class ReplicaWorkload(Workload):
             return True
         replica = leader.machine.manager.replica
         configurations = replica.configuration, replica.committed_configuration
-        return any(host.node_id in _voters(one) for one in configurations)
+        return any(host.node_id in _voters(configuration) for configuration in configurations)
 
     def _is_healthy(self) -> bool:
         """Return whether all replicas are ready, and the right number of them vote."""
@@ -439,7 +441,7 @@ class ReplicaWorkload(Workload):
         """Remove dead nodes as an operator would, unless the swarm is elastic."""
         if self._policy.is_elastic or self._step:
             return False
-        here = [one.node_id for one in self._world.hosts.values()]
+        here = [known_host.node_id for known_host in self._world.hosts.values()]
         dead = [node for node in store.nodes() if node.id not in here]
         for node in dead:
             demotion = node_update(node, desired_role=Role.WORKER)

@@ -257,8 +257,8 @@ class Workload:
         rng = self._rng
         replicated = rng.chance(0.8)
         mode = Replicated(rng.below(REPLICAS_MAX)) if replicated else Global()
-        networks = [one for one in store.networks() if one.spec.driver == "overlay"]
-        wanted = [one for one in networks if not one.spec.ingress and rng.chance(0.4)]
+        networks = [network for network in store.networks() if network.spec.driver == "overlay"]
+        wanted = [network for network in networks if not network.spec.ingress and rng.chance(0.4)]
         ports = (PortConfig(80),) if rng.chance(0.3) else ()
         reserved = Resources(nano_cpus=rng.choice((0, 0, 500_000_000)))
         return CreateService(
@@ -269,13 +269,15 @@ class Workload:
                         image="simulated",
                         command=("run", "1"),
                         secrets=tuple(
-                            SecretReference(one.id, one.spec.name, one.spec.name)
-                            for one in store.secrets()
+                            SecretReference(secret.id, secret.spec.name, secret.spec.name)
+                            for secret in store.secrets()
                             if rng.chance(0.4)
                         ),
                         configs=tuple(
-                            ConfigReference(one.id, one.spec.name, one.spec.name)
-                            for one in store.configs()
+                            ConfigReference(
+                                config_object.id, config_object.spec.name, config_object.spec.name
+                            )
+                            for config_object in store.configs()
                             if rng.chance(0.4)
                         ),
                     ),
@@ -326,7 +328,7 @@ class Workload:
         return CreateNetwork(NetworkSpec(name=f"network-{self._name_count}"))
 
     def _remove_network(self, store: Store) -> Any:
-        mine = [one for one in store.networks() if one.spec.name.startswith("network-")]
+        mine = [network for network in store.networks() if network.spec.name.startswith("network-")]
         return RemoveNetwork(self._rng.choice(mine).id) if mine else None
 
     def _create_payload(self, store: Store) -> Any:
@@ -357,7 +359,10 @@ class Workload:
             voters = self._staying_voters(store)
             role, allowed = Role.WORKER, len(voters - {node.id}) >= MANAGERS_MIN
         else:
-            role, allowed = Role.MANAGER, sum(one.should_be_manager for one in nodes) < MANAGERS_MAX
+            role, allowed = (
+                Role.MANAGER,
+                sum(node.should_be_manager for node in nodes) < MANAGERS_MAX,
+            )
         return node_update(node, desired_role=role) if allowed else None
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
@@ -366,11 +371,13 @@ class Workload:
         if leader is None or leader.machine is None or leader.machine.manager is None:
             return frozenset()
         members = leader.machine.manager.replica.configuration.members
-        voting = [store.node(node_of_member(one).node_id) for one in members if one.voter]
-        return frozenset([one.id for one in voting if one is not None and one.should_be_manager])
+        voting = [store.node(node_of_member(member).node_id) for member in members if member.voter]
+        return frozenset(
+            [node.id for node in voting if node is not None and node.should_be_manager]
+        )
 
     def _remove_node(self, store: Store) -> Any:
-        nodes = [one for one in store.nodes() if not one.should_be_manager]
+        nodes = [node for node in store.nodes() if not node.should_be_manager]
         if len(nodes) < 2 or len(self.removed) >= NODES_REMOVED_MAX or self._rng.chance(0.5):
             return None
         node = self._rng.choice(nodes)
@@ -382,7 +389,7 @@ class Workload:
         if self._joined < HOSTS_JOINING_MAX:
             self._joined += 1
             host = self._world.add_host(f"late-{self._joined}")
-            managers = sum(one.should_be_manager for one in store.nodes())
+            managers = sum(node.should_be_manager for node in store.nodes())
             should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
             self._ask_to_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
         return None
