@@ -14,7 +14,7 @@ from hypothesis import given, settings, strategies as st
 from pyswarm.errors import AlreadyExists, NotFound, SwarmError, Unavailable
 from pyswarm.model import Replicated, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 NAMES = ("a", "b", "c")
 MANAGERS = ("m1", "m2", "m3")
@@ -35,8 +35,8 @@ faults = st.tuples(
 class Client:
     """Puts one command after the other, each again and again until the answer is certain."""
 
-    def __init__(self, bench: Bench) -> None:
-        self.bench = bench
+    def __init__(self, cluster: SteppedCluster) -> None:
+        self.cluster = cluster
         self.model: dict[str, int] = {}
         self._number = 0
 
@@ -49,7 +49,7 @@ class Client:
         token = self._send(via, body, request_id)
         for step in range(after):
             self._trouble(fault if step == after // 2 else "nothing")
-            self.bench.tick()
+            self.cluster.tick()
         self._expect(verb, name, replicas, self._outcome(token, via, body, request_id))
 
     def _body(self, verb: str, name: str, replicas: int) -> Any:
@@ -57,7 +57,7 @@ class Client:
         if verb == "create":
             return CreateService(spec)
         self._mend()
-        leader = self.bench.settle()
+        leader = self.cluster.settle()
         service = leader.store.by_name("service", name)
         if verb == "remove":
             return RemoveService(service.id if service is not None else "nothing")
@@ -67,26 +67,26 @@ class Client:
         return UpdateService(service.id, service.version, changed)
 
     def _send(self, via: str, body: Any, request_id: str) -> int | None:
-        if self.bench[via].machine is None:
+        if self.cluster[via].machine is None:
             return None
-        return self.bench.send(via, body, request_id)
+        return self.cluster.send(via, body, request_id)
 
     def _trouble(self, fault: str) -> None:
-        bench, leader = self.bench, self.bench.leader()
+        cluster, leader = self.cluster, self.cluster.leader()
         if fault == "cut leader" and leader is not None:
-            bench.cut_off(leader.name)
+            cluster.cut_off(leader.name)
         elif fault == "crash leader" and leader is not None:
-            bench.crash(leader.name)
+            cluster.crash(leader.name)
         elif fault == "lose answers":
-            bench.is_lost = lambda letter: type(letter.message).__name__ == "ForwardReply"
+            cluster.is_lost = lambda packet: type(packet.message).__name__ == "ForwardReply"
         elif fault == "hold":
-            for station in bench.stations.values():
-                station.is_disk_held = True
+            for host in cluster.hosts.values():
+                host.is_disk_held = True
 
     def _outcome(self, token: int | None, via: str, body: Any, request_id: str) -> Any:
         """What finally became of it, after faults have ended."""
         for attempt in range(TRIES_MAX):
-            replies = self.bench[via].replies
+            replies = self.cluster[via].replies
             if token is not None and token in replies:
                 value, error = replies[token]
                 if not isinstance(error, Unavailable):
@@ -96,14 +96,14 @@ class Client:
                 self._mend()
                 via = MANAGERS[attempt % 3]
                 token = self._send(via, body, request_id)
-            self.bench.tick()
+            self.cluster.tick()
         raise AssertionError(f"no answer to {body}")
 
     def _mend(self) -> None:
-        self.bench.heal()
+        self.cluster.heal()
         for name in MANAGERS:
-            if self.bench[name].machine is None:
-                self.bench.start(name)
+            if self.cluster[name].machine is None:
+                self.cluster.start(name)
 
     def _expect(self, verb: str, name: str, replicas: int, outcome: Any) -> None:
         exists = name in self.model
@@ -120,26 +120,26 @@ class Client:
 
     def finish(self) -> None:
         self._mend()
-        leader = self.bench.settle()
+        leader = self.cluster.settle()
         held = {s.spec.name: s.spec.mode.replicas for s in leader.store.services()}
         assert held == self.model
-        self.bench.check()
-        self.bench.wait(45.0)
-        leader = self.bench.settle()
+        self.cluster.check()
+        self.cluster.wait(45.0)
+        leader = self.cluster.settle()
         for service in leader.store.services():
             tasks = leader.store.tasks_of_service(service.id)
             wanted = [one for one in tasks if one.desired_state <= TaskState.RUNNING]
             assert sorted(one.slot for one in wanted) == sorted({one.slot for one in wanted})
             assert len(wanted) == service.spec.mode.replicas
             assert all(one.state is TaskState.RUNNING for one in wanted)
-        self.bench.check()
+        self.cluster.check()
 
 
 @settings(max_examples=60)
 @given(st.lists(st.tuples(commands, faults), max_size=6), st.integers(0, 3))
 @pytest.mark.long
 def test_each_command_happens_exactly_once(steps: list[Any], seed: int) -> None:
-    client = Client(Bench.formed(3, seed=seed))
+    client = Client(SteppedCluster.formed(3, seed=seed))
     for (verb, name, replicas, via), (fault, after) in steps:
         client.do(verb, name, replicas, via, fault, after)
     client.finish()
@@ -155,17 +155,17 @@ def test_rebuilt_reconcilers_decide_the_same_after_any_turn(
     steps: list[tuple[str, int]], ticks: int
 ) -> None:
     """Law 15 at every quiet moment, while tasks are still on their way."""
-    bench = Bench.formed(1, 2)
+    cluster = SteppedCluster.formed(1, 2)
     for name, replicas in steps:
-        service = bench["m1"].store.by_name("service", name)
+        service = cluster["m1"].store.by_name("service", name)
         if service is None:
-            bench.ask("m1", CreateService(service_spec(name, image="web", replicas=replicas)))
+            cluster.ask("m1", CreateService(service_spec(name, image="web", replicas=replicas)))
         elif not replicas:
-            bench.ask("m1", RemoveService(service.id))
+            cluster.ask("m1", RemoveService(service.id))
         else:
             spec = replace(service.spec, mode=Replicated(replicas))
-            bench.ask("m1", UpdateService(service.id, service.version, spec))
-        bench.check()
+            cluster.ask("m1", UpdateService(service.id, service.version, spec))
+        cluster.check()
         for _ in range(ticks):
-            bench.tick()
-            bench.check()
+            cluster.tick()
+            cluster.check()

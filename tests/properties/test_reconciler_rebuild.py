@@ -41,11 +41,11 @@ from orchestrator.harness import (
     Global,
     GlobalJob,
     Program,
+    ReconcilerHarness,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
-    World,
-    a_spec,
+    make_spec,
 )
 
 pytestmark = pytest.mark.long
@@ -126,14 +126,14 @@ steps = st.one_of(
 )
 
 
-def take(world: World, step: tuple[Any, ...]) -> None:
+def take(world: ReconcilerHarness, step: tuple[Any, ...]) -> None:
     verb, *rest = step
     known = world.store.by_name("service", rest[0]) if rest and rest[0] in NAMES else None
     service_id = known.id if known is not None else ""
     if verb == "create" and known is None:
         _, mode, image, policy, attached = rest
         networks = (NetworkAttachmentConfig("net-small"),) if attached else ()
-        spec = a_spec(rest[0], image=image, mode=mode, restart=policy, networks=networks)
+        spec = make_spec(rest[0], image=image, mode=mode, restart=policy, networks=networks)
         world.create(spec)
     elif verb == "change" and known is not None:
         world.change(service_id, **_fitting(known, dict(rest[1])))
@@ -170,7 +170,7 @@ def _fitting(service: Any, change: dict[str, Any]) -> dict[str, Any]:
     return change
 
 
-def heal(world: World) -> None:
+def heal(world: ReconcilerHarness) -> None:
     """Every node is well, every program works, every update gets its time."""
     for node in list(world.store.nodes()):
         world.node(node.id, state=NodeState.READY, availability=Availability.ACTIVE)
@@ -189,7 +189,7 @@ def heal(world: World) -> None:
     world.run(400)
 
 
-def check(world: World) -> None:
+def check(world: ReconcilerHarness) -> None:
     store = world.store
     taken: dict[str, str] = {}
     for task in store.tasks():
@@ -215,7 +215,7 @@ def _unique(taken: dict[str, str], what: str, holder: str) -> None:
     assert taken.setdefault(what, holder) == holder, f"{what}: {holder} and {taken[what]}"
 
 
-def _check_service(world: World, service: Any) -> None:
+def _check_service(world: ReconcilerHarness, service: Any) -> None:
     live = [
         task
         for task in world.tasks(service.id)
@@ -242,9 +242,9 @@ def _check_service(world: World, service: Any) -> None:
             assert len(ended) <= 5
 
 
-def life(story: list[tuple[Any, ...]], changes_max: int | None) -> World:
+def life(story: list[tuple[Any, ...]], changes_max: int | None) -> ReconcilerHarness:
     # With little room both do the same in the end, but may leave another part over meanwhile.
-    world = World(3, changes_max=changes_max, history=3, twins=changes_max is None)
+    world = ReconcilerHarness(3, changes_max=changes_max, history=3, twins=changes_max is None)
     world.programs = dict(PROGRAMS)
     world.network("small", ipam=_small())
     for step in story:

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -63,14 +63,14 @@ def is_record(cls: Any) -> bool:
 def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = None) -> None:
     """Raise ``ConversionError`` unless ``back`` is equal to ``value`` and of the same type, at
     every depth. Values whose class is ``exempt`` are not compared."""
-    cls: type = type(value)
+    cls = type(value)
     if cls is not type(back):
         if exempt is not None and exempt(cls):
             return
         raise ConversionError(f"this {cls.__name__} would be read back as {type(back).__name__}")
     if cls in _PRIMITIVES and value == back:
         return
-    if (names := _field_names(cls)) is not None:
+    if (names := _field_names(cast("type", cls))) is not None:
         for name in names:
             call_at_step(
                 f".{name}",

@@ -21,13 +21,13 @@ import pytest
 from pyswarm.model.specs import ContainerSpec, Replicated, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.model.states import Availability, FailureAction, NodeState, UpdateOrder
 from pyswarm.orchestrator.rollout import progress
-from unit.orchestrator.harness import Program, World, a_spec
+from unit.orchestrator.harness import Program, ReconcilerHarness, make_spec
 
 SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 NUMBERS = {"parallelism": int, "delay": float, "monitor": float, "max-failure": float}
 
 
-class Telling(World):
+class Telling(ReconcilerHarness):
     """A world whose log also says where a task is, and of which image."""
 
     def _remember(self, change: Any) -> None:
@@ -47,7 +47,7 @@ class Story:
     """A world that is told what to do line by line."""
 
     def __init__(self) -> None:
-        self.world: World = Telling()
+        self.world: ReconcilerHarness = Telling()
 
     def run(self, line: str) -> list[str]:
         """Do one command; what happened."""
@@ -68,7 +68,7 @@ class Story:
         self.world.programs[name] = program
 
     def do_create(self, name: str, **given: str) -> None:
-        self.world.create(_changed(a_spec(name, replicas=1), **given))
+        self.world.create(_changed(make_spec(name, replicas=1), **given))
 
     def do_update(self, name: str, **more: str) -> None:
         spec = self.world.service(f"service-{name}").spec

@@ -42,8 +42,8 @@ def make_task(id: str = "t1", desired: TaskState = TaskState.RUNNING, **fields: 
     return Task(id, "s1", spec, desired_state=desired, **(values | fields))  # type: ignore[arg-type]
 
 
-class World:
-    """Steps an agent and keeps what it asked for."""
+class AgentHarness:
+    """Steps an agent, and records the effects that it returns."""
 
     def __init__(self, saved: Mapping[str, SavedTask] | None = None, seed: int = 1) -> None:
         self.agent = Agent("n1", NodeDescription(hostname="node-1"), Rng(seed), saved)
@@ -60,7 +60,7 @@ class World:
         return self.step(FromManager(manager, message))
 
     def open(self, session: str = "session-1") -> list[Effect]:
-        """Let the agent know the leader and open its session."""
+        """Introduce the leader to the agent, and open its session."""
         self.step(ManagersKnown((LEADER,)))
         return self.say(SessionOpened(session, 5.0, Node("n1"), (LEADER,)))
 
@@ -108,7 +108,7 @@ def reports(effects: list[Effect]) -> list[ReportStatus]:
 
 
 def saved(effects: list[Effect]) -> dict[str, SavedTask]:
-    """The task database after these effects."""
+    """Return the task database after these effects."""
     kept: dict[str, SavedTask] = {}
     for effect in effects:
         if isinstance(effect, SaveTask):

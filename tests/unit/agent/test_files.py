@@ -10,7 +10,7 @@ from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.session import Dependency, Plain
 from pyswarm.model.specs import ConfigReference, ContainerSpec, SecretReference
 from pyswarm.model.states import TaskState
-from unit.agent.harness import World, make_task, performed
+from unit.agent.harness import AgentHarness, make_task, performed
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ CONTAINER = ContainerSpec(
 
 
 def test_prepare_operation_includes_the_files() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     effects = world.assign(make_task(container=CONTAINER), dependencies=(SECRET, CONFIG))
     (perform,) = [e for e in effects if isinstance(e, Perform)]
@@ -57,7 +57,7 @@ def test_prepare_operation_includes_the_files() -> None:
 
 
 def test_a_missing_secret_rejects_the_task() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     assert performed(world.assign(make_task(container=CONTAINER), dependencies=(CONFIG,))) == []
     status = world.agent.status("t1")
@@ -68,7 +68,7 @@ def test_a_missing_secret_rejects_the_task() -> None:
 
 @pytest.mark.parametrize("target", ["/", "/..", "../..", "/./"])
 def test_a_target_that_is_no_file_rejects_the_task(target: str) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     references = (SecretReference("sid", "password", target=target),)
     container = ContainerSpec(image="host", secrets=references)
@@ -79,7 +79,7 @@ def test_a_target_that_is_no_file_rejects_the_task(target: str) -> None:
 
 
 def test_task_specific_secret_takes_precedence() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     own = Dependency("secret", "sid.t1", "password", Plain(b"just for t1"))
     effects = world.assign(make_task(container=CONTAINER), dependencies=(SECRET, own, CONFIG))
@@ -89,7 +89,7 @@ def test_task_specific_secret_takes_precedence() -> None:
 
 def test_a_resumed_task_waits_for_its_secrets() -> None:
     task = make_task(container=CONTAINER)
-    world = World({"t1": SavedTask(task, TaskStatus(TaskState.PREPARING))})
+    world = AgentHarness({"t1": SavedTask(task, TaskStatus(TaskState.PREPARING))})
     assert performed(world.step(Tick())) == []
     assert world.state() is TaskState.PREPARING
     world.open()

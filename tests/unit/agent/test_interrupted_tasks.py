@@ -7,11 +7,11 @@ import pytest
 from pyswarm.agent import Exited, Operation, Started, Stop, Tick
 from pyswarm.model.states import TaskState
 
-from .harness import World, make_task, performed, saved
+from .harness import AgentHarness, make_task, performed, saved
 
 
-def restarted(stop: Stop, *, has_started: bool = True) -> World:
-    world = World()
+def restarted(stop: Stop, *, has_started: bool = True) -> AgentHarness:
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     world.done(Operation.PREPARE)
@@ -19,7 +19,7 @@ def restarted(stop: Stop, *, has_started: bool = True) -> World:
         world.done(Operation.START, Started("c", 1))
     world.step(stop)
     world.done(Operation.WAIT, Exited(0))
-    return World(saved(world.effects))
+    return AgentHarness(saved(world.effects))
 
 
 @pytest.mark.parametrize("has_started", [True, False])

@@ -18,7 +18,7 @@ from pyswarm.model.session import (
     SessionOpened,
     SessionRefused,
 )
-from unit.agent.harness import LEADER, OTHER, World, make_task, opened
+from unit.agent.harness import LEADER, OTHER, AgentHarness, make_task, opened
 
 THIRD = ManagerAddress("m3", "10.0.0.3:2377")
 ALL = (LEADER, OTHER, THIRD)
@@ -34,7 +34,7 @@ class Swarm:
     def __init__(
         self, seed: int, count: int, period: float, leads_at: float, *, silent: bool
     ) -> None:
-        self.world = World(seed=seed)
+        self.world = AgentHarness(seed=seed)
         self.all = managers(count)
         self.leads_at = self.world.now + leads_at
         self.silent = silent
@@ -106,7 +106,7 @@ def test_each_manager_is_tried_once_per_round_with_jitter() -> None:
 
 
 def test_a_leader_that_a_refusal_names_is_asked_next_but_not_twice_a_round() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown(ALL))
     for _ in range(2):
         first = world.agent.manager
@@ -126,7 +126,7 @@ def test_a_leader_that_a_refusal_names_is_asked_next_but_not_twice_a_round() -> 
 
 def test_late_answer_from_a_slow_leader_is_accepted() -> None:
     """A slow leader has time, while others are asked meanwhile."""
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown(ALL))
     slow = world.agent.manager
     assert slow is not None
@@ -139,7 +139,7 @@ def test_late_answer_from_a_slow_leader_is_accepted() -> None:
 
 
 def test_a_late_refusal_that_names_the_leader_is_followed() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown(ALL[:2]))
     slow = world.agent.manager
     assert slow is not None
@@ -151,7 +151,7 @@ def test_a_late_refusal_that_names_the_leader_is_followed() -> None:
 
 
 def test_unsolicited_session_is_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     assert world.say(SessionOpened("session-9", 5.0, Node("n1"), ALL), THIRD) == []
     assert world.agent.session_id == ""
@@ -159,7 +159,7 @@ def test_unsolicited_session_is_ignored() -> None:
 
 @pytest.mark.parametrize(("period", "patience"), [(0.5, 1.5), (1.0, 3.0), (5.0, ANSWER_SECONDS)])
 def test_heartbeat_timeout_does_not_exceed_the_leaders(period: float, patience: float) -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     world.say(SessionOpened("session-1", period, Node("n1"), ALL))
     world.say(Assignments("session-1", 1, True, (make_task(),)))

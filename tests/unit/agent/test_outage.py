@@ -16,7 +16,7 @@ from pyswarm.agent import (
 from pyswarm.machine import Effect
 from pyswarm.model.objects import Node
 from pyswarm.model.session import OpenSession, SessionOpened, SessionRefused
-from unit.agent.harness import LEADER, OTHER, World
+from unit.agent.harness import LEADER, OTHER, AgentHarness
 
 TRUST = "TLS: certificate verify failed"
 
@@ -25,7 +25,7 @@ class Alone:
     """An agent whose calls all end the same way."""
 
     def __init__(self, reason: str = TRUST, untrusted: bool = True) -> None:
-        self.world = World()
+        self.world = AgentHarness()
         self.began = self.world.now
         self.reason, self.untrusted = reason, untrusted
         self.said: list[tuple[float, SessionMissing]] = []
@@ -89,7 +89,7 @@ def test_connection_awaiting_retry_keeps_its_last_failure_reason() -> None:
 
 
 def test_unresponsive_managers_are_reported_as_a_timeout() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     while world.now < 160.0:
         at = world.agent.wake_at()
@@ -101,7 +101,7 @@ def test_unresponsive_managers_are_reported_as_a_timeout() -> None:
 
 
 def test_session_refusal_is_reported_as_the_outage_reason() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     world.now += 31.0
     world.say(SessionRefused("", "unavailable", "this manager does not lead"))

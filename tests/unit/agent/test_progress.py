@@ -20,7 +20,7 @@ from pyswarm.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.states import DESIRED_STATES, TaskState
-from unit.agent.harness import World, make_task, performed, reports, saved
+from unit.agent.harness import AgentHarness, make_task, performed, reports, saved
 
 S, Op = TaskState, Operation
 
@@ -55,7 +55,7 @@ def test_next_step_follows_the_transition_table(state: TaskState, desired: TaskS
     assert step is None or step.to > state
 
 
-def run_to(world: World, state: TaskState) -> None:
+def run_to(world: AgentHarness, state: TaskState) -> None:
     """Drive task t1, desired RUNNING, to ``state`` by good answers."""
     if state >= S.READY:
         world.done(Op.PREPARE)
@@ -64,7 +64,7 @@ def run_to(world: World, state: TaskState) -> None:
 
 
 def test_task_is_prepared_started_and_reported_as_running() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     assert performed(world.assign(make_task())) == [Op.PREPARE]
     assert world.state() is S.PREPARING
@@ -80,7 +80,7 @@ def test_task_is_prepared_started_and_reported_as_running() -> None:
 
 
 def test_reported_status_omits_the_assignment_timestamp() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task(status_at=12.0))
     run_to(world, S.RUNNING)
@@ -91,7 +91,7 @@ def test_reported_status_omits_the_assignment_timestamp() -> None:
 
 
 def test_desired_ready_pauses_at_ready() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task(desired=S.READY))
     assert performed(world.done(Op.PREPARE)) == []
@@ -100,7 +100,7 @@ def test_desired_ready_pauses_at_ready() -> None:
 
 
 def test_a_lower_desired_state_is_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task(desired=S.RUNNING))
     run_to(world, S.RUNNING)
@@ -111,7 +111,7 @@ def test_a_lower_desired_state_is_ignored() -> None:
 
 
 def test_a_known_task_keeps_its_local_status() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -133,7 +133,7 @@ FAILURES = [
 def test_permanent_error_puts_the_task_in_a_terminal_state(
     operation: Operation, error: SwarmError, state: TaskState, message: str, err: str
 ) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, {Op.PREPARE: S.PREPARING, Op.START: S.STARTING, Op.WAIT: S.RUNNING}[operation])
@@ -153,7 +153,7 @@ def test_permanent_error_puts_the_task_in_a_terminal_state(
     ],
 )
 def test_nonzero_exit_fails_the_task(exited: Exited, err: str) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -166,7 +166,7 @@ def test_nonzero_exit_fails_the_task(exited: Exited, err: str) -> None:
 
 @pytest.mark.parametrize("operation", [Op.PREPARE, Op.START, Op.WAIT])
 def test_a_temporary_failure_is_tried_again_after_a_second(operation: Operation) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, {Op.PREPARE: S.PREPARING, Op.START: S.STARTING, Op.WAIT: S.RUNNING}[operation])
@@ -180,7 +180,7 @@ def test_a_temporary_failure_is_tried_again_after_a_second(operation: Operation)
 
 
 def test_status_shows_the_wait_reason_until_the_task_proceeds() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
 
@@ -203,7 +203,7 @@ def test_status_shows_the_wait_reason_until_the_task_proceeds() -> None:
 
 
 def test_rejected_task_keeps_the_message_of_its_last_step() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     world.step(TaskProgress("t1", "pulling web:1"))
@@ -215,7 +215,7 @@ def test_rejected_task_keeps_the_message_of_its_last_step() -> None:
 
 @pytest.mark.parametrize("at", [S.PREPARING, S.STARTING, S.RUNNING])
 def test_desired_shutdown_stops_the_task(at: TaskState) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, at)
@@ -232,7 +232,7 @@ def test_desired_shutdown_stops_the_task(at: TaskState) -> None:
 
 
 def test_exit_code_is_recorded_when_it_arrives_with_the_shutdown() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -242,7 +242,7 @@ def test_exit_code_is_recorded_when_it_arrives_with_the_shutdown() -> None:
 
 
 def test_exit_code_is_recorded_when_it_arrives_after_the_shutdown() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -253,14 +253,14 @@ def test_exit_code_is_recorded_when_it_arrives_after_the_shutdown() -> None:
 
 
 def test_a_task_that_never_came_to_the_executor_is_shut_down_at_once() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     assert performed(world.assign(make_task(desired=S.SHUTDOWN))) == []
     assert world.state() is S.SHUTDOWN
 
 
 def test_task_that_does_not_stop_is_killed_repeatedly() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -275,7 +275,7 @@ def test_task_that_does_not_stop_is_killed_repeatedly() -> None:
 
 
 def test_shutdown_of_a_missing_task_succeeds() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
@@ -285,7 +285,7 @@ def test_shutdown_of_a_missing_task_succeeds() -> None:
 
 
 def test_unassigned_task_is_removed() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task("t1"), make_task("t2"))
     assert performed(world.assign(removed=("t1",))) == [Op.REMOVE]
@@ -304,7 +304,7 @@ def test_unassigned_task_is_removed() -> None:
 
 
 def test_task_reassigned_during_removal_starts_again() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     world.assign(full=True)
@@ -332,7 +332,7 @@ RESUMED = [
 def test_saved_tasks_resume_after_a_restart(
     state: TaskState, desired: TaskState, operation: Operation | None
 ) -> None:
-    world = World({"t1": SavedTask(make_task(desired=desired), TaskStatus(state, "m"))})
+    world = AgentHarness({"t1": SavedTask(make_task(desired=desired), TaskStatus(state, "m"))})
     assert world.agent.wake_at() == 0.0
     assert performed(world.step(Tick())) == ([operation] if operation else [])
     assert world.state() >= state
@@ -340,7 +340,7 @@ def test_saved_tasks_resume_after_a_restart(
 
 @pytest.mark.parametrize("state", [S.STARTING, S.RUNNING])
 def test_resumed_task_fails_unless_proven_alive(state: TaskState) -> None:
-    world = World({"t1": SavedTask(make_task(), TaskStatus(state, "started"))})
+    world = AgentHarness({"t1": SavedTask(make_task(), TaskStatus(state, "started"))})
     asked = performed(world.step(Tick()))
     world.done(asked[0], error=TaskGone("No such container: web.1.t1"))
     status = world.agent.status("t1")
@@ -351,7 +351,9 @@ def test_resumed_task_fails_unless_proven_alive(state: TaskState) -> None:
 
 
 def test_prepared_task_is_prepared_again_and_started_after_a_restart() -> None:
-    world = World({"t1": SavedTask(make_task(desired=S.READY), TaskStatus(S.READY, "prepared"))})
+    world = AgentHarness(
+        {"t1": SavedTask(make_task(desired=S.READY), TaskStatus(S.READY, "prepared"))}
+    )
     assert performed(world.step(Tick())) == []
     world.open()
     assert performed(world.assign(make_task(desired=S.RUNNING))) == [Op.PREPARE]
@@ -361,12 +363,12 @@ def test_prepared_task_is_prepared_again_and_started_after_a_restart() -> None:
 
 
 def test_interrupted_removal_completes_after_a_restart() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     run_to(world, S.RUNNING)
     world.assign(full=True)
-    again = World(saved(world.effects))
+    again = AgentHarness(saved(world.effects))
     assert performed(again.step(Tick())) == [Op.SHUTDOWN]
     again.done(Op.SHUTDOWN, error=TaskGone("no such task"))
     again.open()
@@ -376,7 +378,7 @@ def test_interrupted_removal_completes_after_a_restart() -> None:
 
 
 def test_a_task_this_node_forgot_counts_as_resumed() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     assert performed(world.assign(make_task(state=S.RUNNING))) == [Op.WAIT]
     world.done(Op.WAIT, error=TaskGone("no such task"))

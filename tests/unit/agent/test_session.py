@@ -36,10 +36,19 @@ from pyswarm.model.session import (
 )
 from pyswarm.model.specs import NetworkSpec
 from pyswarm.model.states import TaskState
-from unit.agent.harness import LEADER, OTHER, World, make_task, opened, performed, reports, sent
+from unit.agent.harness import (
+    LEADER,
+    OTHER,
+    AgentHarness,
+    make_task,
+    opened,
+    performed,
+    reports,
+    sent,
+)
 
 
-def tick_until(world: World, kind: type, limit: float = 60.0) -> float:
+def tick_until(world: AgentHarness, kind: type, limit: float = 60.0) -> float:
     """Let time pass from one deadline to the next until ``kind`` is sent; how long that took."""
     begin = world.now
     while world.now - begin < limit:
@@ -52,7 +61,7 @@ def tick_until(world: World, kind: type, limit: float = 60.0) -> float:
 
 
 def test_nothing_happens_until_a_manager_is_known() -> None:
-    world = World()
+    world = AgentHarness()
     assert world.step(Tick()) == []
     assert world.agent.wake_at() is None
     (hello,) = opened(world.step(ManagersKnown((LEADER,))))
@@ -60,7 +69,7 @@ def test_nothing_happens_until_a_manager_is_known() -> None:
 
 
 def test_the_first_heartbeat_leaves_at_once_and_then_one_a_period() -> None:
-    world = World()
+    world = AgentHarness()
     assert sent(world.open(), Heartbeat) == [Heartbeat("session-1")]
     world.assign()
     world.now += 1
@@ -73,7 +82,7 @@ def test_the_first_heartbeat_leaves_at_once_and_then_one_a_period() -> None:
 
 
 def test_an_unanswered_heartbeat_ends_the_session_and_the_old_id_is_offered() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     world.now += 5
@@ -85,7 +94,7 @@ def test_an_unanswered_heartbeat_ends_the_session_and_the_old_id_is_offered() ->
 
 
 def test_an_unanswered_call_for_a_session_times_out() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     world.now += 5
     world.step(Tick())
@@ -93,7 +102,7 @@ def test_an_unanswered_call_for_a_session_times_out() -> None:
 
 
 def test_a_session_without_assignments_is_given_up() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.now += 4
     world.say(HeartbeatAnswer("session-1", 5.0))
@@ -103,7 +112,7 @@ def test_a_session_without_assignments_is_given_up() -> None:
 
 
 def test_back_off_grows_to_one_period_and_is_reset() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     backoff, waited = 0.0, []
     for _ in range(10):
@@ -124,7 +133,7 @@ def test_back_off_grows_to_one_period_and_is_reset() -> None:
 
 
 def test_tasks_run_on_without_a_session() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     world.done(Operation.PREPARE)
@@ -134,7 +143,7 @@ def test_tasks_run_on_without_a_session() -> None:
 
 
 def test_a_refusal_that_names_the_leader_is_followed_at_once_but_only_once() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((OTHER,)))
     refusal = SessionRefused("", "unavailable", "not the leader", LEADER.addr)
     out = world.say(refusal, OTHER)
@@ -148,7 +157,7 @@ def test_a_refusal_that_names_the_leader_is_followed_at_once_but_only_once() -> 
 
 
 def test_learning_of_a_leader_ends_the_back_off() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     world.step(SessionLost(LEADER.addr))
@@ -160,7 +169,7 @@ def test_learning_of_a_leader_ends_the_back_off() -> None:
 
 
 def test_a_gap_in_the_assignments_opens_the_session_again() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     missed = Assignments("session-1", world.sequence + 2, False, (make_task("t3"),))
@@ -170,7 +179,7 @@ def test_a_gap_in_the_assignments_opens_the_session_again() -> None:
 
 
 def test_lost_last_assignments_are_noticed_by_the_heartbeats() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     assert opened(world.say(HeartbeatAnswer("session-1", 5.0, world.sequence))) == []
@@ -179,7 +188,7 @@ def test_lost_last_assignments_are_noticed_by_the_heartbeats() -> None:
 
 
 def test_lost_node_update_is_detected_by_heartbeats() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     answer = HeartbeatAnswer("session-1", 5.0, world.sequence, changes=1)
@@ -188,7 +197,7 @@ def test_lost_node_update_is_detected_by_heartbeats() -> None:
 
 
 def test_stale_node_update_is_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     world.say(SessionChanged("session-1", Node("n1", version=9), (), 2))
@@ -197,7 +206,7 @@ def test_stale_node_update_is_ignored() -> None:
 
 
 def test_stale_trust_roots_from_a_deposed_leader_are_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     newer = Trust(b"new root", as_of=(20.0, 9))
     world.say(SessionChanged("session-1", Node("n1"), (LEADER, OTHER), 1, newer))
@@ -213,7 +222,7 @@ def test_stale_trust_roots_from_a_deposed_leader_are_ignored() -> None:
 
 
 def test_node_networks_follow_the_latest_update() -> None:
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     ingress, private = (Network(id, NetworkSpec(name=id)) for id in ("ingress", "private"))
     opening = SessionOpened("session-1", 5.0, Node("n1"), (LEADER,), networks=(ingress,))
@@ -227,7 +236,7 @@ def test_node_networks_follow_the_latest_update() -> None:
 
 
 def test_duplicate_incremental_assignment_is_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     out = world.assign(make_task("t2"))
@@ -248,7 +257,7 @@ def test_duplicate_incremental_assignment_is_ignored() -> None:
     ],
 )
 def test_messages_of_another_session_are_ignored(message: object) -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     before = world.agent.session_id, world.agent.tasks(), world.agent.manager
@@ -257,21 +266,21 @@ def test_messages_of_another_session_are_ignored(message: object) -> None:
 
 
 def test_messages_from_another_manager_are_ignored() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     told = Assignments("session-1", 1, True, (make_task("t9"),))
     assert world.step(FromManager(OTHER, told)) == []
 
 
 def test_a_refusal_ends_the_open_session() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.say(SessionRefused("session-1", "invalid_argument", "session invalid"))
     assert (world.agent.session_id, world.agent.reason) == ("", "session invalid")
 
 
 def test_a_new_description_opens_the_session_again_at_once() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     same = DescriptionChanged(NodeDescription(hostname="node-1"))
@@ -284,7 +293,7 @@ def test_a_new_description_opens_the_session_again_at_once() -> None:
 def test_description_changed_while_opening_a_session_is_sent() -> None:
     """What was asked for with the old one is answered, and there would be no reason to ask again: a
     rotation of the root waited for ever for a node that had renewed at this moment."""
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     assert opened(world.step(DescriptionChanged(NodeDescription(hostname="node-9")))) == []
     old = Node("n1", description=introduced(NodeDescription(hostname="node-1")))
@@ -296,7 +305,7 @@ def test_description_changed_while_opening_a_session_is_sent() -> None:
 
 def test_session_opened_by_a_pre_upgrade_request_is_reopened() -> None:
     """It came late. Whoever seems to run the old version is told nothing of published ports."""
-    world = World()
+    world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     old = Node("n1", description=NodeDescription(hostname="node-1"))
     (hello,) = opened(world.say(SessionOpened("session-1", 5.0, old, (LEADER,))))
@@ -306,7 +315,7 @@ def test_session_opened_by_a_pre_upgrade_request_is_reopened() -> None:
 
 
 def test_a_changed_list_of_managers_is_taken_over() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign()
     world.say(SessionChanged("session-1", Node("n1", version=9), (OTHER,), 1))
@@ -319,14 +328,14 @@ def test_a_changed_list_of_managers_is_taken_over() -> None:
 # -- reports ---------------------------------------------------------------------------------------
 
 
-def after_a_moment(world: World) -> list[ReportStatus]:
+def after_a_moment(world: AgentHarness) -> list[ReportStatus]:
     """What is reported of tasks that take so long."""
     world.now += TRANSIENT_DELAY_SECONDS
     return reports(world.step(Tick()))
 
 
 def test_a_task_that_starts_quickly_is_reported_once() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     assert reports(world.assign(make_task())) == []
     assert reports(world.done(Operation.PREPARE)) == []
@@ -335,7 +344,7 @@ def test_a_task_that_starts_quickly_is_reported_once() -> None:
 
 
 def test_a_task_that_waits_to_be_started_is_reported_at_once() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task(desired=TaskState.READY))
     (ready,) = reports(world.done(Operation.PREPARE))
@@ -343,7 +352,7 @@ def test_a_task_that_waits_to_be_started_is_reported_at_once() -> None:
 
 
 def test_only_one_report_is_in_flight_and_the_latest_status_wins() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     (first,) = after_a_moment(world)
@@ -359,7 +368,7 @@ def test_only_one_report_is_in_flight_and_the_latest_status_wins() -> None:
 
 
 def test_an_unanswered_report_is_sent_again_as_it_was() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task())
     (first,) = after_a_moment(world)
@@ -372,7 +381,7 @@ def test_an_unanswered_report_is_sent_again_as_it_was() -> None:
 
 
 def test_all_statuses_are_resent_in_a_new_session() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task("t1"), make_task("t2"))
     (first,) = after_a_moment(world)
@@ -385,7 +394,7 @@ def test_all_statuses_are_resent_in_a_new_session() -> None:
 
 
 def test_a_report_holds_at_most_1024_statuses() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(*[make_task(f"t{i}") for i in range(1500)])
     (first,) = after_a_moment(world)
@@ -398,7 +407,7 @@ def test_a_report_holds_at_most_1024_statuses() -> None:
 
 
 def test_stop_shuts_down_all_tasks_before_reporting_stopped() -> None:
-    world = World()
+    world = AgentHarness()
     world.open()
     world.assign(make_task("t1"), make_task("t2"), make_task("t3", desired=TaskState.READY))
     world.done(Operation.PREPARE, task_id="t1")
@@ -414,11 +423,11 @@ def test_stop_shuts_down_all_tasks_before_reporting_stopped() -> None:
 
 
 def test_stopping_without_tasks_is_done_at_once() -> None:
-    assert World().step(Stop()) == [AgentStopped()]
+    assert AgentHarness().step(Stop()) == [AgentStopped()]
 
 
 def test_stopping_with_saved_tasks_waits_for_them() -> None:
-    world = World({"t1": SavedTask(make_task(), TaskStatus(TaskState.RUNNING))})
+    world = AgentHarness({"t1": SavedTask(make_task(), TaskStatus(TaskState.RUNNING))})
     world.step(Tick())
     assert performed(world.step(Stop())) == [Operation.SHUTDOWN]
     assert world.done(Operation.SHUTDOWN) == [AgentStopped()]

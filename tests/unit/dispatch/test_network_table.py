@@ -7,7 +7,7 @@ import pytest
 from pyswarm.agent.context import own_addresses
 from pyswarm.dispatch.network_table import task_on
 from pyswarm.model import NetworkAttachment, Task, TaskState, service_spec
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 CONTAINER = "0123456789ab" + "f" * 52
 
@@ -44,9 +44,9 @@ def task(container_id="", **options):
     ],
 )
 def test_a_host_name_is_a_name_on_the_task_s_networks(container_id, hostname, names):
-    desk = Desk()
-    desk.node("w")
-    member = task_on("back", task(container_id, hostname=hostname), desk.store)
+    harness = ControlHarness()
+    harness.node("w")
+    member = task_on("back", task(container_id, hostname=hostname), harness.store)
     assert member.aliases == ("www", *names)
 
 

@@ -1,4 +1,4 @@
-"""The control API alone: a store, and requests applied to it one at a time."""
+"""A harness for the request handlers: a store to which requests are applied one at a time."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from pyswarm.store import Store, Transaction
 WHY = Reason("test")
 
 
-class Desk:
-    """``ask`` does one request in a turn of its own; a refused one leaves the store as it was."""
+class ControlHarness:
+    """``ask`` runs one request in its own turn. A rejected request leaves the store unchanged."""
 
     def __init__(self, **swarm: Any) -> None:
         self.store = Store()
@@ -44,7 +44,7 @@ class Desk:
         return Context(self._rng, Leases.rebuild(tx))
 
     def put(self, obj: Any) -> Any:
-        """An object as it is, without asking anybody."""
+        """Store an object directly, without a request."""
         self.now += 1.0
         tx = self.store.begin(self.store.version + 1, self.now)
         exists = tx.get(type(obj).__name__.lower(), obj.id) is not None
@@ -74,5 +74,5 @@ class Desk:
 
 
 def sealed(length: int = 10) -> Sealed:
-    """A payload that nobody can open."""
+    """Return a sealed payload that cannot be decrypted."""
     return Sealed(key_id=1, nonce=b"n", ciphertext=b"c" * length, length=length, digest=b"d")

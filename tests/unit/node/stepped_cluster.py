@@ -1,8 +1,8 @@
 """A few real nodes whose messages and disk writes wait until the test releases them.
 
-Nothing happens by itself. ``pump`` delivers what is not held and syncs the disks that are not held;
-``wait`` lets time pass in ticks. So a test stops a swarm at any point it likes: an entry on the
-leader's disk and nowhere else, an acknowledgement on its way, an answer not yet sent.
+Nothing happens by itself. ``pump`` delivers the messages and syncs the disks that are not held
+back, and ``wait`` lets time pass in ticks. A test can therefore stop a swarm at any point, for
+example with an entry only on the leader's disk, or with an acknowledgement in flight.
 """
 
 from __future__ import annotations
@@ -79,15 +79,15 @@ MANAGER_TOKEN = "SWMTKN-1-manager"
 
 
 @attrs.frozen
-class Letter:
+class Packet:
     sender: str
     to: str
     message: Any
 
 
 @attrs.define(eq=False)
-class Station:
-    """One node and everything around it that is not the network."""
+class SteppedHost:
+    """One node with its disk and its tasks."""
 
     name: str
     disk: SimulatedDisk
@@ -98,8 +98,8 @@ class Station:
     logs_dropped: int = 0
     is_disk_held: bool = False
     unsynced: deque[Ready] = attrs.field(factory=deque)
-    seat: int = 0
-    """The member whose log was last written to."""
+    member_id: int = 0
+    """The Raft member id of the log that was last written."""
     from_executor: deque[OperationDone] = attrs.field(factory=deque)
     snapshots: deque[tuple[int, int]] = attrs.field(factory=deque)
     wrapped: tuple[bytes, int] | None = None
@@ -138,15 +138,15 @@ class Station:
 Answer = tuple[Any, SwarmError | None]
 
 
-class Bench:
-    """Stations, the wire between them, and time."""
+class SteppedCluster:
+    """A set of hosts, with the network between them and their clock."""
 
     def __init__(self, *, spec: SwarmSpec | None = None, seed: int = 1) -> None:
         self.now = 1024.0
-        self.stations: dict[str, Station] = {}
-        self.wire: deque[Letter] = deque()
-        self.is_lost: Callable[[Letter], bool] = lambda letter: False
-        self.is_held: Callable[[Letter], bool] = lambda letter: False
+        self.hosts: dict[str, SteppedHost] = {}
+        self.wire: deque[Packet] = deque()
+        self.is_lost: Callable[[Packet], bool] = lambda packet: False
+        self.is_held: Callable[[Packet], bool] = lambda packet: False
         self.joins: dict[str, JoinReply] = {}
         self._spec = spec or SwarmSpec()
         self._seed = seed
@@ -155,17 +155,18 @@ class Bench:
     # -- building
 
     @classmethod
-    def formed(cls, managers: int = 3, workers: int = 0, **options: Any) -> Bench:
-        """Managers ``m1`` …, the first of which leads, and workers ``w1`` …, all with sessions."""
-        bench = cls(**options)
-        bench.found("m1")
+    def formed(cls, managers: int = 3, workers: int = 0, **options: Any) -> SteppedCluster:
+        """Return a cluster of managers ``m1`` … and workers ``w1`` …, all with sessions. ``m1``
+        leads."""
+        cluster = cls(**options)
+        cluster.found("m1")
         for number in range(2, managers + 1):
-            bench.join(f"m{number}", MANAGER_TOKEN)
+            cluster.join(f"m{number}", MANAGER_TOKEN)
         for number in range(1, workers + 1):
-            bench.join(f"w{number}", WORKER_TOKEN)
-        bench.wait_until(lambda: bench.is_formed(managers))
-        bench.wait_until(bench.is_quiet)
-        return bench
+            cluster.join(f"w{number}", WORKER_TOKEN)
+        cluster.wait_until(lambda: cluster.is_formed(managers))
+        cluster.wait_until(cluster.is_quiet)
+        return cluster
 
     def is_formed(self, managers: int) -> bool:
         leadership = self["m1"].leadership
@@ -173,137 +174,137 @@ class Bench:
             return False
         voters = self["m1"].node.manager.replica.configuration.voters
         sessions = leadership.dispatcher.session_ids()
-        return len(voters) == managers and len(sessions) == len(self.stations)
+        return len(voters) == managers and len(sessions) == len(self.hosts)
 
     def is_quiet(self) -> bool:
-        """Every manager holds the same, and nothing is under way."""
+        """Return whether all managers have the same state, and no work is in progress."""
         versions = [one.store.version for one in self.managers()]
         leader = self.leader()
         return leader is not None and len(set(versions)) == 1 and leader.leadership._turn is None
 
-    def __getitem__(self, name: str) -> Station:
-        return self.stations[name]
+    def __getitem__(self, name: str) -> SteppedHost:
+        return self.hosts[name]
 
-    def add(self, name: str) -> Station:
+    def add(self, name: str) -> SteppedHost:
         disk = SimulatedDisk(DiskFaults(), Rng(name))
-        station = self.stations[name] = Station(name, disk)
-        return station
+        host = self.hosts[name] = SteppedHost(name, disk)
+        return host
 
-    def found(self, name: str, *, is_disk_held: bool = False) -> Station:
-        station = self.add(name)
-        station.is_disk_held = is_disk_held
+    def found(self, name: str, *, is_disk_held: bool = False) -> SteppedHost:
+        host = self.add(name)
+        host.is_disk_held = is_disk_held
         root = RootCAState(worker_token=WORKER_TOKEN, manager_token=MANAGER_TOKEN)
         swarm = Swarm(id="swarm", spec=self._spec, root_ca=root, format=FORMAT)
         record = NodeRecord(Identity(f"node-{name}", Role.MANAGER, "swarm"), name, member_id=1)
-        station.disk.save(RECORD, record.to_bytes())
+        host.disk.save(RECORD, record.to_bytes())
         self.start(name, bootstrap=swarm)
         if not is_disk_held:
-            self.wait_until(lambda: station.leads and station.store.has_swarm)
-        return station
+            self.wait_until(lambda: host.leads and host.store.has_swarm)
+        return host
 
-    def join(self, name: str, token: str, *, via: str = "m1", request_id: str = "") -> Station:
-        """Ask to be let in, and start with the answer."""
-        station = self.stations.get(name) or self.add(name)
+    def join(self, name: str, token: str, *, via: str = "m1", request_id: str = "") -> SteppedHost:
+        """Request to join, and start the node with the answer."""
+        host = self.hosts.get(name) or self.add(name)
         self.ask_to_join(name, token, via=via, request_id=request_id)
         self.wait_until(lambda: name in self.joins)
         reply = self.joins[name]
         assert reply.error is None, reply.error
         identity = Identity(reply.node_id, Role.WORKER, reply.swarm_id)
         record = NodeRecord(identity, name, managers=reply.managers)
-        station.disk.save(RECORD, record.to_bytes())
+        host.disk.save(RECORD, record.to_bytes())
         self.start(name)
-        return station
+        return host
 
     def ask_to_join(self, name: str, token: str, *, via: str, request_id: str = "") -> None:
         self.joins.pop(name, None)
         described = introduced(description(name))
         request = JoinRequest(request_id or f"join {name}", token, name, described)
-        self.wire.append(Letter(name, via, request))
+        self.wire.append(Packet(name, via, request))
 
     def start(self, name: str, bootstrap: Swarm | None = None) -> None:
-        """Start what the station's disk holds."""
-        station = self[name]
-        record = station.disk.record
-        assert record is not None and station.machine is None
-        station.incarnation += 1
-        station.identity = record.identity
+        """Start the node that is stored on the host's disk."""
+        host = self[name]
+        record = host.disk.record
+        assert record is not None and host.machine is None
+        host.incarnation += 1
+        host.identity = record.identity
         config = NodeConfig(
             identity=record.identity,
             addr=name,
             description=description(name),
             seed=self._seed,
-            incarnation=station.incarnation,
+            incarnation=host.incarnation,
             bootstrap=bootstrap,
             managers=record.managers or (ManagerAddress(record.identity.node_id, name),),
-            log=station.disk.log(record.member_id) if record.member_id else None,
-            saved_tasks=station.disk.tasks,
+            log=host.disk.log(record.member_id) if record.member_id else None,
+            saved_tasks=host.disk.tasks,
         )
-        station.machine = NodeMachine(config, self.now)
-        self.step(name, Wake(self.wall(station)))
+        host.machine = NodeMachine(config, self.now)
+        self.step(name, Wake(self.wall(host)))
 
     def crash(self, name: str) -> None:
-        """The node is gone; of its disk what was synced stays, and nothing of what was not."""
-        station = self[name]
-        station.machine = None
-        station.unsynced.clear()
-        station.from_executor.clear()
-        station.snapshots.clear()
-        station.disk.pending.clear()
+        """Crash a node. Its disk keeps only the data that was synced."""
+        host = self[name]
+        host.machine = None
+        host.unsynced.clear()
+        host.from_executor.clear()
+        host.snapshots.clear()
+        host.disk.pending.clear()
         self.wire = deque(one for one in self.wire if one.sender != name)
 
-    # -- moving
+    # -- stepping
 
-    def wall(self, station: Station) -> float:
-        return EPOCH_S + self.now + station.skew_s
+    def wall(self, host: SteppedHost) -> float:
+        return EPOCH_S + self.now + host.skew_s
 
     def step(self, name: str, input: Any) -> None:
-        station = self[name]
-        if station.machine is None:
+        host = self[name]
+        if host.machine is None:
             return
-        for effect in station.machine.step(self.now, input):
-            self._perform(station, effect)
-        if station.machine is not None:
-            station.identity = station.machine.identity
+        for effect in host.machine.step(self.now, input):
+            self._perform(host, effect)
+        if host.machine is not None:
+            host.identity = host.machine.identity
 
-    def _perform(self, station: Station, effect: Any) -> None:
+    def _perform(self, host: SteppedHost, effect: Any) -> None:
         match effect:
             case SendTo(_, addr, message):
-                self.wire.append(Letter(station.name, addr, message))
+                self.wire.append(Packet(host.name, addr, message))
             case PersistLog(ready, seat):
-                station.disk.write(self.now, ready)
-                station.unsynced.append(ready)
-                station.seat = seat
+                host.disk.write(self.now, ready)
+                host.unsynced.append(ready)
+                host.member_id = seat
             case Reply(token, value, error):
-                assert token not in station.replies, "a caller is answered once"
-                station.replies[token] = (value, error)
+                assert token not in host.replies, "a caller is answered once"
+                host.replies[token] = (value, error)
             case Published(commit, _):
                 if commit is not None:
-                    station.commits.append(commit)
+                    host.commits.append(commit)
             case Observed():
-                station.events.append(effect)
+                host.events.append(effect)
             case Perform():
-                self._work(station, effect)
+                self._work(host, effect)
             case SaveTask(task_id, task, status):
-                station.disk.save_task(task_id, task, status)
+                host.disk.save_task(task_id, task, status)
             case SaveBlob(name, data):
-                station.disk.save(name, data)
+                host.disk.save(name, data)
             case SaveSnapshot(snapshot, seat):
-                station.snapshots.append((snapshot.index, seat))
+                host.snapshots.append((snapshot.index, seat))
             case WrapKeys(unlock_key, version):
-                station.wrapped = (unlock_key, version)
+                host.wrapped = (unlock_key, version)
             case DropLog():
-                station.disk.drop_log()
-                station.unsynced.clear()
-                station.logs_dropped += 1
+                host.disk.drop_log()
+                host.unsynced.clear()
+                host.logs_dropped += 1
             case Halted(reason, error):
-                station.machine, station.halted, station.halt_error = None, reason, error
+                host.machine, host.halted, host.halt_error = None, reason, error
             case AgentStopped() | TrafficChanged() | NetworksChanged():
                 pass
             case _:
                 raise AssertionError(effect)
 
-    def _work(self, station: Station, effect: Perform) -> None:
-        """Tasks do what they are told at once, and never end by themselves."""
+    def _work(self, host: SteppedHost, effect: Perform) -> None:
+        """Complete each operation on a task at once. Tasks never end by themselves."""
         result: Started | Exited | None = None
         match effect.operation:
             case Operation.WAIT:
@@ -312,53 +313,53 @@ class Bench:
                 result = Started(effect.task.id, 1)
             case Operation.SHUTDOWN | Operation.TERMINATE:
                 result = Exited(137)
-        station.from_executor.append(OperationDone(effect.task.id, effect.operation, result))
+        host.from_executor.append(OperationDone(effect.task.id, effect.operation, result))
 
     def sync(self, name: str) -> None:
-        """The oldest write under way on this disk is done."""
-        station = self[name]
-        ready = station.unsynced.popleft()
-        station.disk.done(ready)
-        self.step(name, Persisted(ready.number, station.seat))
+        """Complete the oldest write in progress on this host's disk."""
+        host = self[name]
+        ready = host.unsynced.popleft()
+        host.disk.done(ready)
+        self.step(name, Persisted(ready.number, host.member_id))
 
     def pump(self) -> None:
-        """Until nothing moves that may."""
+        """Deliver messages and sync disks until only those that are held back remain."""
         while self._pump_once():
             pass
 
     def _pump_once(self) -> bool:
         moved = False
-        letters, self.wire = self.wire, deque()
-        for letter in letters:
-            if self.is_lost(letter):
+        packets, self.wire = self.wire, deque()
+        for packet in packets:
+            if self.is_lost(packet):
                 continue
-            if self.is_held(letter):
-                self.wire.append(letter)
+            if self.is_held(packet):
+                self.wire.append(packet)
                 continue
             moved = True
-            self._deliver(letter)
-        for station in list(self.stations.values()):
-            while station.is_deciding or station.has_messages_to_itself:
+            self._deliver(packet)
+        for host in list(self.hosts.values()):
+            while host.is_deciding or host.has_messages_to_itself:
                 moved = True
-                self.step(station.name, Wake(self.wall(station)))
-            while station.from_executor:
+                self.step(host.name, Wake(self.wall(host)))
+            while host.from_executor:
                 moved = True
-                self.step(station.name, FromExecutor(station.from_executor.popleft()))
-            while station.snapshots and not station.is_disk_held:
+                self.step(host.name, FromExecutor(host.from_executor.popleft()))
+            while host.snapshots and not host.is_disk_held:
                 moved = True
-                self.step(station.name, SnapshotSaved(*station.snapshots.popleft()))
-            while station.unsynced and not station.is_disk_held:
+                self.step(host.name, SnapshotSaved(*host.snapshots.popleft()))
+            while host.unsynced and not host.is_disk_held:
                 moved = True
-                self.sync(station.name)
+                self.sync(host.name)
         return moved
 
-    def _deliver(self, letter: Letter) -> None:
-        if isinstance(letter.message, JoinReply):
-            self.joins[letter.to] = letter.message
+    def _deliver(self, packet: Packet) -> None:
+        if isinstance(packet.message, JoinReply):
+            self.joins[packet.to] = packet.message
             return
-        is_stranger = isinstance(letter.message, JoinRequest)
-        identity = None if is_stranger else self[letter.sender].identity
-        self.step(letter.to, FromPeer(identity, letter.sender, letter.message))
+        is_stranger = isinstance(packet.message, JoinRequest)
+        identity = None if is_stranger else self[packet.sender].identity
+        self.step(packet.to, FromPeer(identity, packet.sender, packet.message))
 
     def wait(self, seconds: float) -> None:
         """Let time pass, tick by tick."""
@@ -368,30 +369,30 @@ class Bench:
 
     def tick(self) -> None:
         self.now += TICK_S
-        for station in list(self.stations.values()):
-            self.step(station.name, Wake(self.wall(station)))
+        for host in list(self.hosts.values()):
+            self.step(host.name, Wake(self.wall(host)))
         self.pump()
 
     def wait_until(self, condition: Callable[[], bool], seconds: float = 60.0) -> None:
-        """Until ``condition`` holds; the test fails if it does not in time."""
+        """Let time pass until ``condition`` holds. The test fails if that takes too long."""
         end = self.now + seconds
         self.pump()
         while not condition():
             assert self.now < end, "it never happened"
             self.tick()
 
-    # -- trouble
+    # -- faults
 
     def cut_off(self, *names: str) -> None:
-        """From now on everything from and to these stations is lost."""
-        self.is_lost = lambda letter: letter.sender in names or letter.to in names
+        """Drop all further messages from and to these hosts."""
+        self.is_lost = lambda packet: packet.sender in names or packet.to in names
 
     def heal(self) -> None:
-        self.is_lost = self.is_held = lambda letter: False
-        for station in self.stations.values():
-            station.is_disk_held = False
+        self.is_lost = self.is_held = lambda packet: False
+        for host in self.hosts.values():
+            host.is_disk_held = False
 
-    # -- asking
+    # -- requests
 
     def call(self, name: str, body: Any, deadline: float | None = None) -> int:
         token = next(self._tokens)
@@ -399,12 +400,12 @@ class Bench:
         return token
 
     def send(self, name: str, body: Any, request_id: str = "") -> int:
-        """Put a request to a node; its token, to look for the answer."""
+        """Send a request to a node, and return the token by which to find its answer."""
         identity = self[name].identity
         return self.call(name, Request(request_id or f"r{next(self._tokens)}", body, identity))
 
     def ask(self, name: str, body: Any, request_id: str = "") -> Any:
-        """Put a request and wait for what it wrote; its error is raised."""
+        """Send a request, and return the object that it wrote or raise its error."""
         value, error = self.answer(name, self.send(name, body, request_id))
         if error is not None:
             raise error
@@ -426,17 +427,17 @@ class Bench:
     def stop(self, name: str) -> None:
         self.step(name, Stop())
 
-    # -- looking
+    # -- inspection
 
-    def managers(self) -> list[Station]:
-        return [one for one in self.stations.values() if one.machine and one.machine.manager]
+    def managers(self) -> list[SteppedHost]:
+        return [one for one in self.hosts.values() if one.machine and one.machine.manager]
 
-    def leader(self) -> Station | None:
-        """Who leads (of two that believe so, the one of the later term)."""
+    def leader(self) -> SteppedHost | None:
+        """Return the leader. If two managers claim to lead, return the one with the later term."""
         leaders = [one for one in self.managers() if one.leads]
         return max(leaders, key=lambda one: one.leadership.term, default=None)
 
-    def new_leader(self, *, besides: str) -> Station:
+    def new_leader(self, *, besides: str) -> SteppedHost:
         """Wait for a leader other than ``besides``."""
 
         def found() -> bool:
@@ -448,8 +449,8 @@ class Bench:
         assert leader is not None
         return leader
 
-    def settle(self) -> Station:
-        """Heal, and wait until all managers hold the same; the leader."""
+    def settle(self) -> SteppedHost:
+        """Heal the network, wait until all managers have the same state, and return the leader."""
         self.heal()
         self.wait_until(lambda: self.leader() is not None)
         self.wait(2.0)
@@ -459,14 +460,15 @@ class Bench:
         return leader
 
     def check(self) -> None:
-        """All managers hold the same, each applied each entry once; twins decide the same."""
+        """Assert that all managers have the same state and applied each entry once, and that
+        rebuilt reconcilers decide like the running ones."""
         digests = {one.name: one.store.digest() for one in self.managers()}
         assert len(set(digests.values())) == 1, digests
-        for station in self.managers():
-            versions = [commit.version for commit in station.commits]
+        for host in self.managers():
+            versions = [commit.version for commit in host.commits]
             begun_again = [b <= a for a, b in pairwise(versions)].count(True)
-            lives = station.incarnation + station.logs_dropped
-            assert begun_again < lives, f"{station.name} applied twice: {versions}"
+            lives = host.incarnation + host.logs_dropped
+            assert begun_again < lives, f"{host.name} applied twice: {versions}"
         leader = self.leader()
         assert leader is not None
         now = leader.leadership.clock.at(self.now)
@@ -483,9 +485,9 @@ def description(name: str) -> NodeDescription:
     )
 
 
-def is_append(letter: Letter) -> bool:
-    """A leader's entries on their way to a follower."""
-    message = letter.message
+def is_append(packet: Packet) -> bool:
+    """Return whether a packet carries a leader's entries to a follower."""
+    message = packet.message
     return (
         isinstance(message, RaftPacket)
         and isinstance(message.message, AppendEntries)

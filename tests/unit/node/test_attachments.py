@@ -17,7 +17,7 @@ from pyswarm.model.requests import CreateNetwork, RemoveNetwork, SetAttachments
 from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
 from pyswarm.node import control
 from pyswarm.node.lookup import list_objects
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 
 def attach(*networks, container="c1", node="w"):
@@ -26,45 +26,45 @@ def attach(*networks, container="c1", node="w"):
 
 
 @pytest.fixture
-def desk():
-    desk = Desk()
-    desk.node("w")
+def harness():
+    harness = ControlHarness()
+    harness.node("w")
     for name in ("front", "back"):
-        desk.ask(CreateNetwork(NetworkSpec(name=name, attachable=True)))
-    desk.ask(CreateNetwork(NetworkSpec(name="closed")))
-    desk.ask(CreateNetwork(NetworkSpec(name="local", driver="bridge", attachable=True)))
-    return desk
+        harness.ask(CreateNetwork(NetworkSpec(name=name, attachable=True)))
+    harness.ask(CreateNetwork(NetworkSpec(name="closed")))
+    harness.ask(CreateNetwork(NetworkSpec(name="local", driver="bridge", attachable=True)))
+    return harness
 
 
-def attached(desk):
+def attached(harness):
     return {
-        (task.spec.attachment.container_id, desk.store.network(one.target).spec.name): task.id
-        for task in desk.store.tasks()
+        (task.spec.attachment.container_id, harness.store.network(one.target).spec.name): task.id
+        for task in harness.store.tasks()
         for one in task.spec.networks
     }
 
 
-def test_a_container_has_one_task_for_each_network_and_keeps_those_that_stay(desk):
-    desk.ask(attach("front", "back"))
-    desk.ask(attach("front", container="c2"))
-    before = attached(desk)
+def test_a_container_has_one_task_for_each_network_and_keeps_those_that_stay(harness):
+    harness.ask(attach("front", "back"))
+    harness.ask(attach("front", container="c2"))
+    before = attached(harness)
     assert sorted(before) == [("c1", "back"), ("c1", "front"), ("c2", "front")]
-    desk.ask(attach("front", "back"))
-    assert attached(desk) == before
-    desk.ask(attach(NetworkAttachmentConfig("back", aliases=["renamed"])))
+    harness.ask(attach("front", "back"))
+    assert attached(harness) == before
+    harness.ask(attach(NetworkAttachmentConfig("back", aliases=["renamed"])))
     del before["c1", "front"]
-    assert attached(desk) == before
-    assert desk.store.task(before["c1", "back"]).name == "renamed"
-    assert list_objects(desk.store, "task") == []
+    assert attached(harness) == before
+    assert harness.store.task(before["c1", "back"]).name == "renamed"
+    assert list_objects(harness.store, "task") == []
 
 
-def test_an_attachment_keeps_its_network_from_being_removed(desk):
-    network = desk.store.by_name("network", "front")
-    desk.ask(attach("front"))
+def test_an_attachment_keeps_its_network_from_being_removed(harness):
+    network = harness.store.by_name("network", "front")
+    harness.ask(attach("front"))
     with pytest.raises(FailedPrecondition, match="in use by task"):
-        desk.ask(RemoveNetwork(network.id))
-    desk.ask(attach())
-    desk.ask(RemoveNetwork(network.id))
+        harness.ask(RemoveNetwork(network.id))
+    harness.ask(attach())
+    harness.ask(RemoveNetwork(network.id))
 
 
 @pytest.mark.parametrize(
@@ -80,18 +80,18 @@ def test_an_attachment_keeps_its_network_from_being_removed(desk):
         (NetworkAttachmentConfig("front", (), ["10.0.0.1"]), AlreadyExists, "already in use"),
     ],
 )
-def test_a_refused_network_leaves_the_container_without_any(desk, network, error, text):
+def test_a_refused_network_leaves_the_container_without_any(harness, network, error, text):
     with pytest.raises(error, match=text):
-        desk.ask(attach("back", network))
-    assert attached(desk) == {}
+        harness.ask(attach("back", network))
+    assert attached(harness) == {}
 
 
-def test_a_drained_node_keeps_its_attachments_but_gets_no_new_ones(desk):
-    desk.ask(attach("front"))
-    desk.put(replace(desk.store.node("w"), spec=NodeSpec(availability=Availability.DRAIN)))
-    desk.ask(attach("front"))
+def test_a_drained_node_keeps_its_attachments_but_gets_no_new_ones(harness):
+    harness.ask(attach("front"))
+    harness.put(replace(harness.store.node("w"), spec=NodeSpec(availability=Availability.DRAIN)))
+    harness.ask(attach("front"))
     with pytest.raises(FailedPrecondition, match="availability"):
-        desk.ask(attach("front", "back"))
+        harness.ask(attach("front", "back"))
 
 
 def test_a_worker_attaches_only_its_own_containers():

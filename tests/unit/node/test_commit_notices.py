@@ -5,58 +5,58 @@ from __future__ import annotations
 from pyswarm.model.requests import AcquireLock
 from pyswarm.node import Wake
 from pyswarm.node.notices import HOLD_S
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 
-def write(bench: Bench, via: str, name: str) -> None:
-    bench.ask(via, AcquireLock(name, name, 60.0, "node", 1))
+def write(cluster: SteppedCluster, via: str, name: str) -> None:
+    cluster.ask(via, AcquireLock(name, name, 60.0, "node", 1))
 
 
-def entries_behind(bench: Bench) -> int:
-    return bench["m1"].store.version - min(bench[one].store.version for one in ("m2", "m3"))
+def entries_behind(cluster: SteppedCluster) -> int:
+    return cluster["m1"].store.version - min(cluster[one].store.version for one in ("m2", "m3"))
 
 
-def rested() -> Bench:
-    bench = Bench.formed(3)
-    bench.wait(2.0)
-    return bench
+def rested() -> SteppedCluster:
+    cluster = SteppedCluster.formed(3)
+    cluster.wait(2.0)
+    return cluster
 
 
 def test_only_back_to_back_writes_hold_the_notice_and_only_briefly() -> None:
-    bench = rested()
-    write(bench, "m1", "first")
-    assert entries_behind(bench) == 0
+    cluster = rested()
+    write(cluster, "m1", "first")
+    assert entries_behind(cluster) == 0
     for name in ("second", "third"):
-        write(bench, "m1", name)
-        assert entries_behind(bench) == 1
-    assert bench["m1"].node.wake_at() == bench.now + HOLD_S
-    bench.now += HOLD_S
-    bench.step("m1", Wake(bench.wall(bench["m1"])))
-    bench.pump()
-    assert entries_behind(bench) == 0
-    write(bench, "m1", "after a pause")
-    assert entries_behind(bench) == 0
+        write(cluster, "m1", name)
+        assert entries_behind(cluster) == 1
+    assert cluster["m1"].node.wake_at() == cluster.now + HOLD_S
+    cluster.now += HOLD_S
+    cluster.step("m1", Wake(cluster.wall(cluster["m1"])))
+    cluster.pump()
+    assert entries_behind(cluster) == 0
+    write(cluster, "m1", "after a pause")
+    assert entries_behind(cluster) == 0
 
 
 def test_a_follower_that_forwards_a_request_learns_of_its_commit_at_once() -> None:
-    bench = rested()
-    write(bench, "m1", "first")
-    write(bench, "m1", "second")
+    cluster = rested()
+    write(cluster, "m1", "first")
+    write(cluster, "m1", "second")
     for via, behind in (("m2", 1), ("m2", 1), ("m3", 1), ("m1", 0), ("m3", 1)):
-        write(bench, via, f"via {via} at {bench['m1'].store.version}")
-        assert bench[via].store.version == bench["m1"].store.version
-        assert entries_behind(bench) == behind
-    bench.now += HOLD_S
-    bench.step("m1", Wake(bench.wall(bench["m1"])))
-    bench.pump()
-    assert entries_behind(bench) == 0
+        write(cluster, via, f"via {via} at {cluster['m1'].store.version}")
+        assert cluster[via].store.version == cluster["m1"].store.version
+        assert entries_behind(cluster) == behind
+    cluster.now += HOLD_S
+    cluster.step("m1", Wake(cluster.wall(cluster["m1"])))
+    cluster.pump()
+    assert entries_behind(cluster) == 0
 
 
 def test_a_read_on_a_follower_includes_a_commit_whose_notice_is_held() -> None:
-    bench = rested()
-    write(bench, "m1", "first")
-    write(bench, "m1", "second")
-    token = bench.read("m2")
-    bench.pump()
-    assert bench["m2"].replies[token] == (None, None)
-    assert bench["m2"].store.get("lock", "second") is not None
+    cluster = rested()
+    write(cluster, "m1", "first")
+    write(cluster, "m1", "second")
+    token = cluster.read("m2")
+    cluster.pump()
+    assert cluster["m2"].replies[token] == (None, None)
+    assert cluster["m2"].store.get("lock", "second") is not None

@@ -42,15 +42,15 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.specs import ExternalCA
 from pyswarm.node import control, nodes
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 
-def refused(desk: Desk, body: Any, error: type[SwarmError], text: str) -> None:
-    before = desk.store.digest()
+def refused(harness: ControlHarness, body: Any, error: type[SwarmError], text: str) -> None:
+    before = harness.store.digest()
     with pytest.raises(error) as caught:
-        desk.ask(body)
+        harness.ask(body)
     assert str(caught.value) == text
-    assert desk.store.digest() == before
+    assert harness.store.digest() == before
 
 
 # -- joining and leaving
@@ -60,7 +60,7 @@ def refused(desk: Desk, body: Any, error: type[SwarmError], text: str) -> None:
     ("token", "role"), [("worker token", Role.WORKER), ("manager token", Role.MANAGER)]
 )
 def test_the_token_alone_decides_the_role(token: str, role: Role) -> None:
-    node = Desk().ask(JoinNode(token=token, addr="a:1"))
+    node = ControlHarness().ask(JoinNode(token=token, addr="a:1"))
     assert node.spec.desired_role is role
     assert node.role is Role.WORKER, "a seat is given later"
 
@@ -68,176 +68,179 @@ def test_the_token_alone_decides_the_role(token: str, role: Role) -> None:
 @pytest.mark.parametrize("token", ["", "wrong", "worker toke", "wörker"])
 def test_join_with_a_wrong_token_is_rejected(token: str) -> None:
     text = "A valid join token is necessary to join this cluster"
-    refused(Desk(), JoinNode(token=token), InvalidArgument, text)
+    refused(ControlHarness(), JoinNode(token=token), InvalidArgument, text)
 
 
 def test_leaving_marks_the_node_down_and_gives_up_its_membership() -> None:
-    desk = Desk()
-    worker, one, two = desk.node("w"), desk.node("m", manager=1), desk.node("n", manager=2)
-    desk.ask(LeaveNode(worker.id))
-    left = desk.store.node("w")
+    harness = ControlHarness()
+    worker, one, two = harness.node("w"), harness.node("m", manager=1), harness.node("n", manager=2)
+    harness.ask(LeaveNode(worker.id))
+    left = harness.store.node("w")
     assert left is not None
     assert (left.state, left.message) == (NodeState.DOWN, "node left the swarm")
-    assert left.down_at == desk.now
-    desk.ask(LeaveNode(one.id))
-    left = desk.store.node("m")
+    assert left.down_at == harness.now
+    harness.ask(LeaveNode(one.id))
+    left = harness.store.node("m")
     assert left is not None
     assert (left.left_seat, left.should_be_manager, left.state) == (True, False, NodeState.DOWN)
     text = "attempting to demote the last manager of the swarm"
-    refused(desk, LeaveNode(two.id, True), FailedPrecondition, text)
-    desk.ask(LeaveNode("gone"))
+    refused(harness, LeaveNode(two.id, True), FailedPrecondition, text)
+    harness.ask(LeaveNode("gone"))
 
 
 def test_manager_that_left_keeps_its_role_until_demoted() -> None:
-    desk = Desk()
-    desk.node("m", manager=1), desk.node("n", manager=2)
-    desk.ask(LeaveNode("m", True))
-    desk.put(attrs.evolve(desk.store.node("m"), role=Role.WORKER, manager=None))  # its seat is gone
+    harness = ControlHarness()
+    harness.node("m", manager=1), harness.node("n", manager=2)
+    harness.ask(LeaveNode("m", True))
+    # Its seat is gone.
+    harness.put(attrs.evolve(harness.store.node("m"), role=Role.WORKER, manager=None))
     text = (
         "node m is a cluster manager and is a member of the raft cluster. "
         "It must be demoted to worker before removal"
     )
     for force in (False, True):
-        refused(desk, RemoveNode("m", force), FailedPrecondition, text)
-    left = desk.store.node("m")
+        refused(harness, RemoveNode("m", force), FailedPrecondition, text)
+    left = harness.store.node("m")
     labelled = attrs.evolve(left.spec, labels={"zone": "a"})
-    assert desk.ask(UpdateNode("m", left.version, labelled)).left_seat
-    left = desk.store.node("m")
+    assert harness.ask(UpdateNode("m", left.version, labelled)).left_seat
+    left = harness.store.node("m")
     demoted = attrs.evolve(left.spec, desired_role=Role.WORKER)
-    assert not desk.ask(UpdateNode("m", left.version, demoted)).left_seat
-    desk.ask(RemoveNode("m"))
-    assert desk.store.node("m") is None
+    assert not harness.ask(UpdateNode("m", left.version, demoted)).left_seat
+    harness.ask(RemoveNode("m"))
+    assert harness.store.node("m") is None
 
 
 # -- settings of nodes
 
 
 def test_update_node_changes_its_spec() -> None:
-    desk = Desk()
-    refused(desk, UpdateNode("x", 1, NodeSpec()), NotFound, "node x not found")
-    node = desk.node("w")
-    changed = desk.ask(UpdateNode("w", node.version, NodeSpec(labels={"zone": "a"})))
+    harness = ControlHarness()
+    refused(harness, UpdateNode("x", 1, NodeSpec()), NotFound, "node x not found")
+    node = harness.node("w")
+    changed = harness.ask(UpdateNode("w", node.version, NodeSpec(labels={"zone": "a"})))
     assert dict(changed.spec.labels) == {"zone": "a"}
     stale = UpdateNode("w", node.version, NodeSpec())
-    refused(desk, stale, OutOfSequence, "update out of sequence")
+    refused(harness, stale, OutOfSequence, "update out of sequence")
 
 
 def test_last_manager_cannot_be_demoted() -> None:
-    desk = Desk()
-    one, two = desk.node("m", manager=1), desk.node("n", manager=2)
-    desk.ask(UpdateNode("m", one.version, NodeSpec(desired_role=Role.WORKER)))
+    harness = ControlHarness()
+    one, two = harness.node("m", manager=1), harness.node("n", manager=2)
+    harness.ask(UpdateNode("m", one.version, NodeSpec(desired_role=Role.WORKER)))
     text = "attempting to demote the last manager of the swarm"
     last = UpdateNode("n", two.version, NodeSpec(desired_role=Role.WORKER))
-    refused(desk, last, FailedPrecondition, text)
+    refused(harness, last, FailedPrecondition, text)
 
 
 # -- removal
 
 
 def test_removing_a_node_revokes_its_certificate() -> None:
-    desk = Desk()
-    refused(desk, RemoveNode("x"), NotFound, "node x not found")
-    desk.node("m", manager=1)
+    harness = ControlHarness()
+    refused(harness, RemoveNode("x"), NotFound, "node x not found")
+    harness.node("m", manager=1)
     for force in (False, True):
         refused(
-            desk,
+            harness,
             RemoveNode("m", force),
             FailedPrecondition,
             "node m is a cluster manager and is a member of the raft cluster. "
             "It must be demoted to worker before removal",
         )
-    desk.node("w")
+    harness.node("w")
     text = "node w is not down and can't be removed"
-    refused(desk, RemoveNode("w"), FailedPrecondition, text)
-    desk.ask(RemoveNode("w", force=True))
-    assert desk.store.node("w") is None
-    revoked = desk.store.swarm.revoked
+    refused(harness, RemoveNode("w"), FailedPrecondition, text)
+    harness.ask(RemoveNode("w", force=True))
+    assert harness.store.node("w") is None
+    revoked = harness.store.swarm.revoked
     assert [one.node_id for one in revoked] == ["w"]
-    assert revoked[0].expires_at == desk.now + desk.store.swarm.spec.ca.node_cert_expiry
+    assert revoked[0].expires_at == harness.now + harness.store.swarm.spec.ca.node_cert_expiry
 
 
 def test_a_removed_node_stays_listed_for_as_long_as_its_certificate_may_last() -> None:
     """It may have got it before somebody made certificates shorter."""
-    desk = Desk()
-    desk.node("m", manager=1)
-    desk.node("w")
-    desk.node("v")
-    longest = desk.store.swarm.spec.ca.node_cert_expiry
+    harness = ControlHarness()
+    harness.node("m", manager=1)
+    harness.node("w")
+    harness.node("v")
+    longest = harness.store.swarm.spec.ca.node_cert_expiry
     shorter = SwarmSpec(ca=CAConfig(node_cert_expiry=3600.0))
-    changed = desk.ask(UpdateSwarm(desk.store.swarm.version, shorter))
-    shortened_at = desk.now
-    desk.ask(UpdateSwarm(changed.version, shorter))
-    desk.ask(RemoveNode("w", force=True))
-    assert desk.store.swarm.revoked[0].expires_at == shortened_at + longest
-    desk.now += longest + nodes.REVOKED_FOR_S
-    desk.ask(RemoveNode("v", force=True))
-    last = desk.store.swarm.revoked[-1]
-    assert (last.node_id, last.expires_at) == ("v", desk.now + 3600.0)
+    changed = harness.ask(UpdateSwarm(harness.store.swarm.version, shorter))
+    shortened_at = harness.now
+    harness.ask(UpdateSwarm(changed.version, shorter))
+    harness.ask(RemoveNode("w", force=True))
+    assert harness.store.swarm.revoked[0].expires_at == shortened_at + longest
+    harness.now += longest + nodes.REVOKED_FOR_S
+    harness.ask(RemoveNode("v", force=True))
+    last = harness.store.swarm.revoked[-1]
+    assert (last.node_id, last.expires_at) == ("v", harness.now + 3600.0)
 
 
 @pytest.mark.parametrize("state", [NodeState.UNKNOWN, NodeState.DISCONNECTED, NodeState.DOWN])
 def test_node_that_is_not_ready_can_be_removed(state: NodeState) -> None:
-    desk = Desk()
-    desk.node("w", state)
-    desk.ask(RemoveNode("w"))
-    assert desk.store.node("w") is None
+    harness = ControlHarness()
+    harness.node("w", state)
+    harness.ask(RemoveNode("w"))
+    assert harness.store.node("w") is None
 
 
 def test_tasks_of_a_removed_node_are_orphans() -> None:
-    desk = Desk()
-    desk.node("w", NodeState.DOWN)
+    harness = ControlHarness()
+    harness.node("w", NodeState.DOWN)
     for id, state in (("run", TaskState.RUNNING), ("end", TaskState.FAILED)):
-        desk.put(Task(id=id, spec=TaskSpec(), service_id="s", slot=1, node_id="w", state=state))
-    desk.ask(RemoveNode("w"))
-    run, end = desk.store.task("run"), desk.store.task("end")
+        harness.put(Task(id=id, spec=TaskSpec(), service_id="s", slot=1, node_id="w", state=state))
+    harness.ask(RemoveNode("w"))
+    run, end = harness.store.task("run"), harness.store.task("end")
     assert run is not None
     assert end is not None
     assert run.state is TaskState.ORPHANED
     assert run.message == "Task belonged to a node that has been deleted"
     assert end.state is TaskState.FAILED
     # What it reported before it heard of it comes too late.
-    desk.ask(RecordStatuses("w", (("run", status(TaskState.RUNNING, pid=7)),), "m"))
-    assert desk.store.task("run") == run
+    harness.ask(RecordStatuses("w", (("run", status(TaskState.RUNNING, pid=7)),), "m"))
+    assert harness.store.task("run") == run
 
 
 def test_old_revocations_are_dropped() -> None:
-    desk = Desk()
+    harness = ControlHarness()
     for id in ("a", "b"):
-        desk.node(id, NodeState.DOWN)
-    desk.ask(RemoveNode("a"))
-    desk.now += desk.store.swarm.spec.ca.node_cert_expiry + 8 * 24 * 3600
-    desk.ask(RemoveNode("b"))
-    assert [one.node_id for one in desk.store.swarm.revoked] == ["b"]
+        harness.node(id, NodeState.DOWN)
+    harness.ask(RemoveNode("a"))
+    harness.now += harness.store.swarm.spec.ca.node_cert_expiry + 8 * 24 * 3600
+    harness.ask(RemoveNode("b"))
+    assert [one.node_id for one in harness.store.swarm.revoked] == ["b"]
 
 
 # -- what the leader's dispatcher asks
 
 
 def test_registration_marks_the_node_ready_and_updates_its_description() -> None:
-    desk = Desk()
+    harness = ControlHarness()
     description = NodeDescription(hostname="new")
-    refused(desk, RegisterNode("x", description), NotFound, "node not found")
-    desk.node("w", NodeState.DOWN)
-    node = desk.ask(RegisterNode("w", description, "w:9"))
+    refused(harness, RegisterNode("x", description), NotFound, "node not found")
+    harness.node("w", NodeState.DOWN)
+    node = harness.ask(RegisterNode("w", description, "w:9"))
     assert (node.state, node.message, node.addr) == (NodeState.READY, "", "w:9")
     assert node.hostname == "new"
     assert node.down_at == 0.0
 
 
 def test_node_state_changes_are_recorded() -> None:
-    desk = Desk()
-    desk.node("w")
-    desk.ask(SetNodeStates((("w", NodeState.DOWN, "heartbeat failure"), ("x", NodeState.DOWN, ""))))
-    node = desk.store.node("w")
+    harness = ControlHarness()
+    harness.node("w")
+    harness.ask(
+        SetNodeStates((("w", NodeState.DOWN, "heartbeat failure"), ("x", NodeState.DOWN, "")))
+    )
+    node = harness.store.node("w")
     assert node is not None
     assert (node.state, node.message, node.down_at) == (
         NodeState.DOWN,
         "heartbeat failure",
-        desk.now,
+        harness.now,
     )
-    before = desk.store.node("w")
-    desk.ask(SetNodeStates((("w", NodeState.DOWN, "again"),)))
-    assert desk.store.node("w") == before, "a node goes down once"
+    before = harness.store.node("w")
+    harness.ask(SetNodeStates((("w", NodeState.DOWN, "again"),)))
+    assert harness.store.node("w") == before, "a node goes down once"
 
 
 def status(state: TaskState, **changes: Any) -> TaskStatus:
@@ -245,9 +248,9 @@ def status(state: TaskState, **changes: Any) -> TaskStatus:
 
 
 def test_task_status_reports_only_move_forward() -> None:
-    desk = Desk()
+    harness = ControlHarness()
     for id, node in (("mine", "w"), ("other", "v")):
-        desk.put(
+        harness.put(
             Task(
                 id=id,
                 spec=TaskSpec(),
@@ -259,11 +262,11 @@ def test_task_status_reports_only_move_forward() -> None:
         )
 
     def report(*statuses: tuple[str, TaskStatus]) -> Any:
-        desk.ask(RecordStatuses("w", statuses, "m"))
-        return desk.store.task("mine")
+        harness.ask(RecordStatuses("w", statuses, "m"))
+        return harness.store.task("mine")
 
     refused(
-        desk,
+        harness,
         RecordStatuses(
             "w", (("mine", status(TaskState.RUNNING)), ("other", status(TaskState.RUNNING)))
         ),
@@ -272,7 +275,7 @@ def test_task_status_reports_only_move_forward() -> None:
     )
     task = report(("mine", status(TaskState.RUNNING, pid=7)), ("gone", status(TaskState.FAILED)))
     assert (task.state, task.pid, task.applied_by) == (TaskState.RUNNING, 7, "m")
-    assert task.running_at == task.applied_at == desk.now
+    assert task.running_at == task.applied_at == harness.now
     same = report(("mine", status(TaskState.RUNNING, pid=7, at=9.0)))
     assert same == task, "times alone are no news"
     assert report(("mine", status(TaskState.STARTING))) == task, "a task never goes back"
@@ -319,26 +322,26 @@ def settings(**changes: Any) -> SwarmSpec:
     ],
 )
 def test_invalid_swarm_settings_are_rejected(spec: SwarmSpec, text: str) -> None:
-    desk = Desk()
-    refused(desk, UpdateSwarm(desk.store.swarm.version, spec), InvalidArgument, text)
+    harness = ControlHarness()
+    refused(harness, UpdateSwarm(harness.store.swarm.version, spec), InvalidArgument, text)
 
 
 def test_swarm_update_changes_settings_tokens_and_the_unlock_key() -> None:
-    desk = Desk()
-    swarm = desk.store.swarm
+    harness = ControlHarness()
+    swarm = harness.store.swarm
     spec = settings(autolock=True, task_history_retention_limit=2)
     body = UpdateSwarm(
         swarm.version, spec, rotate_worker_token="new token", rotate_unlock_key=b"key"
     )
-    changed = desk.ask(body)
+    changed = harness.ask(body)
     assert changed.spec == spec
     assert changed.root_ca.worker_token == "new token"
     assert changed.root_ca.manager_token == swarm.root_ca.manager_token
     assert changed.unlock_key == b"key"
-    refused(desk, body, OutOfSequence, "update out of sequence")
+    refused(harness, body, OutOfSequence, "update out of sequence")
     text = "A valid join token is necessary to join this cluster"
-    refused(desk, JoinNode(token="worker token"), InvalidArgument, text)
-    unlocked = desk.ask(UpdateSwarm(changed.version, settings(), rotate_manager_token="m"))
+    refused(harness, JoinNode(token="worker token"), InvalidArgument, text)
+    unlocked = harness.ask(UpdateSwarm(changed.version, settings(), rotate_manager_token="m"))
     assert unlocked.unlock_key == b""
     assert unlocked.root_ca.manager_token == "m"
 
@@ -360,4 +363,4 @@ def test_a_worker_may_leave_and_nothing_else() -> None:
 
 def test_unknown_request_type_is_an_internal_error() -> None:
     with pytest.raises(Internal, match="no such request: str"):
-        Desk().ask("create everything")
+        ControlHarness().ask("create everything")

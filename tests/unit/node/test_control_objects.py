@@ -64,18 +64,20 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateVolume,
 )
-from unit.node.control_harness import Desk, sealed
+from unit.node.control_harness import ControlHarness, sealed
 
 Refusal = tuple[Any, type[SwarmError], str]
 
 
-def assert_refused(desk: Desk, body: Any, error: type[SwarmError], text: str) -> SwarmError:
-    before = desk.store.digest()
+def assert_refused(
+    harness: ControlHarness, body: Any, error: type[SwarmError], text: str
+) -> SwarmError:
+    before = harness.store.digest()
     with pytest.raises(SwarmError) as caught:
-        desk.ask(body)
+        harness.ask(body)
     assert str(caught.value) == text
     assert type(caught.value) is error or issubclass(type(caught.value), error)
-    assert desk.store.digest() == before
+    assert harness.store.digest() == before
     return caught.value
 
 
@@ -153,14 +155,14 @@ NETWORKS: dict[str, Refusal] = {
 
 @pytest.mark.parametrize("case", NETWORKS)
 def test_invalid_network_requests_are_rejected(case: str) -> None:
-    assert_refused(Desk(), *NETWORKS[case])
+    assert_refused(ControlHarness(), *NETWORKS[case])
 
 
 def test_an_overlap_is_refused() -> None:
-    desk = Desk()
-    desk.ask(network("one", ipam=ipam("10.9.0.0/24")))
+    harness = ControlHarness()
+    harness.ask(network("one", ipam=ipam("10.9.0.0/24")))
     assert_refused(
-        desk,
+        harness,
         network("two", ipam=ipam("10.9.0.128/25")),
         FailedPrecondition,
         "invalid pool request: Pool overlaps with other one on this address space",
@@ -169,33 +171,33 @@ def test_an_overlap_is_refused() -> None:
 
 def test_an_exhausted_pool_is_refused_by_name() -> None:
     """Docker accepts the network in silence, and its services wait for ever."""
-    desk = Desk(default_addr_pools=("10.20.0.0/24", "10.30.0.0/25"), subnet_size=25)
+    harness = ControlHarness(default_addr_pools=("10.20.0.0/24", "10.30.0.0/25"), subnet_size=25)
     for name in ("one", "two"):
-        desk.ask(network(name))
+        harness.ask(network(name))
     error = assert_refused(
-        desk,
+        harness,
         network("three"),
         ResourceExhausted,
         "all predefined address pools have been fully subnetted "
         "(10.20.0.0/24, 10.30.0.0/25 in subnets of /25)",
     )
     assert error.details["pools"] == ["10.20.0.0/24", "10.30.0.0/25"]
-    desk.ask(RemoveNetwork(desk.store.by_name("network", "one").id))
-    assert desk.ask(network("three")).ipam[0].subnet == "10.20.0.0/25"
+    harness.ask(RemoveNetwork(harness.store.by_name("network", "one").id))
+    assert harness.ask(network("three")).ipam[0].subnet == "10.20.0.0/25"
 
 
 def test_networks_count_from_the_first_pool_and_ingress_has_the_last() -> None:
-    desk = Desk(default_addr_pools=("10.20.0.0/16", "10.30.0.0/16"), subnet_size=26)
-    subnets = [desk.ask(network(f"net{n}")).ipam[0].subnet for n in (1, 2)]
+    harness = ControlHarness(default_addr_pools=("10.20.0.0/16", "10.30.0.0/16"), subnet_size=26)
+    subnets = [harness.ask(network(f"net{n}")).ipam[0].subnet for n in (1, 2)]
     assert subnets == ["10.20.0.0/26", "10.20.0.64/26"]
-    assert desk.store.by_name("network", "ingress").ipam[0].subnet == "10.30.255.192/26"
+    assert harness.store.by_name("network", "ingress").ipam[0].subnet == "10.30.255.192/26"
 
 
 def test_predefined_networks_cannot_be_removed() -> None:
-    desk = Desk()
-    host = desk.store.by_name("network", "host")
+    harness = ControlHarness()
+    host = harness.store.by_name("network", "host")
     assert_refused(
-        desk,
+        harness,
         RemoveNetwork(host.id),
         FailedPrecondition,
         f"network host ({host.id}) is a swarm predefined network and cannot be removed",
@@ -203,12 +205,12 @@ def test_predefined_networks_cannot_be_removed() -> None:
 
 
 def test_network_in_use_cannot_be_removed() -> None:
-    desk = Desk()
-    made = desk.ask(network())
-    user = desk.ask(service(networks=(NetworkAttachmentConfig("net"),)))
+    harness = ControlHarness()
+    made = harness.ask(network())
+    user = harness.ask(service(networks=(NetworkAttachmentConfig("net"),)))
     text = f"network {made.id} is in use by service {user.id}"
-    assert_refused(desk, RemoveNetwork(made.id), FailedPrecondition, text)
-    desk.ask(RemoveService(user.id))
+    assert_refused(harness, RemoveNetwork(made.id), FailedPrecondition, text)
+    harness.ask(RemoveService(user.id))
     task = Task(
         id="t",
         spec=TaskSpec(),
@@ -218,32 +220,32 @@ def test_network_in_use_cannot_be_removed() -> None:
         desired_state=TaskState.RUNNING,
         networks=(NetworkAttachment(made.id, ("10.0.1.3/24",)),),
     )
-    desk.put(task)
+    harness.put(task)
     text = f"network {made.id} is in use by task t"
-    assert_refused(desk, RemoveNetwork(made.id), FailedPrecondition, text)
-    desk.put(replace(task, state=TaskState.SHUTDOWN))
-    desk.ask(RemoveNetwork(made.id))
-    assert desk.store.by_name("network", "net") is None
+    assert_refused(harness, RemoveNetwork(made.id), FailedPrecondition, text)
+    harness.put(replace(task, state=TaskState.SHUTDOWN))
+    harness.ask(RemoveNetwork(made.id))
+    assert harness.store.by_name("network", "net") is None
 
 
 def test_only_one_ingress_network_may_exist() -> None:
-    desk = Desk()
-    old = desk.store.by_name("network", "ingress")
+    harness = ControlHarness()
+    old = harness.store.by_name("network", "ingress")
     another = network("other", ingress=True)
     text = f"ingress network ({old.id}) is already present"
-    assert_refused(desk, another, AlreadyExists, text)
+    assert_refused(harness, another, AlreadyExists, text)
     ports = EndpointSpec(ports=(PortConfig(80, 8080),))
     plain = service().spec
-    user = desk.ask(CreateService(replace(plain, endpoint=ports)))
+    user = harness.ask(CreateService(replace(plain, endpoint=ports)))
     text = f"ingress network cannot be removed because service {user.id} depends on it"
-    assert_refused(desk, RemoveNetwork(old.id), FailedPrecondition, text)
-    desk.ask(RemoveService(user.id))
-    desk.ask(RemoveNetwork(old.id))
+    assert_refused(harness, RemoveNetwork(old.id), FailedPrecondition, text)
+    harness.ask(RemoveService(user.id))
+    harness.ask(RemoveNetwork(old.id))
     text = "ingress network cannot be attachable"
-    assert_refused(desk, network("mine", ingress=True, attachable=True), InvalidArgument, text)
+    assert_refused(harness, network("mine", ingress=True, attachable=True), InvalidArgument, text)
     text = "only overlay driver is currently supported for ingress network"
-    assert_refused(desk, network("mine", ingress=True, driver="macvlan"), Unimplemented, text)
-    assert desk.ask(network("mine", ingress=True)).spec.ingress
+    assert_refused(harness, network("mine", ingress=True, driver="macvlan"), Unimplemented, text)
+    assert harness.ask(network("mine", ingress=True)).spec.ingress
 
 
 # -- secrets and configs
@@ -274,58 +276,58 @@ kinds = pytest.mark.parametrize("kind", CREATE)
     ],
 )
 def test_invalid_secret_and_config_names_are_rejected(kind: str, name: str, text: str) -> None:
-    assert_refused(Desk(), CREATE[kind](name, sealed()), InvalidArgument, text)
+    assert_refused(ControlHarness(), CREATE[kind](name, sealed()), InvalidArgument, text)
 
 
 @kinds
 def test_secret_and_config_sizes_are_limited(kind: str) -> None:
-    desk = Desk()
+    harness = ControlHarness()
     limit = LIMIT[kind]
     text = f"{kind} data must be larger than 0 and less than {limit} bytes"
     for payload in (None, sealed(0), replace(sealed(1), length=limit)):
-        assert_refused(desk, CREATE[kind]("one", payload), InvalidArgument, text)
-    desk.ask(CREATE[kind]("one", replace(sealed(1), length=limit - 1)))
+        assert_refused(harness, CREATE[kind]("one", payload), InvalidArgument, text)
+    harness.ask(CREATE[kind]("one", replace(sealed(1), length=limit - 1)))
 
 
 def test_a_secret_of_a_driver_has_no_payload_here() -> None:
-    desk = Desk()
-    made = desk.ask(CreateSecret(SecretSpec(name="vault", driver=Driver("vault"))))
+    harness = ControlHarness()
+    made = harness.ask(CreateSecret(SecretSpec(name="vault", driver=Driver("vault"))))
     assert made.payload is None
 
 
 @kinds
 def test_a_payload_is_unique_by_name_and_changes_labels_only(kind: str) -> None:
-    desk = Desk()
-    made = desk.ask(CREATE[kind]("key", sealed()))
+    harness = ControlHarness()
+    made = harness.ask(CREATE[kind]("key", sealed()))
     text = f"{kind} KEY already exists"
-    assert_refused(desk, CREATE[kind]("KEY", sealed()), AlreadyExists, text)
-    changed = desk.ask(UPDATE[kind](made.id, made.version, labels={"a": "b"}))
+    assert_refused(harness, CREATE[kind]("KEY", sealed()), AlreadyExists, text)
+    changed = harness.ask(UPDATE[kind](made.id, made.version, labels={"a": "b"}))
     assert dict(changed.spec.labels) == {"a": "b"}
     assert changed.payload == made.payload
     stale = UPDATE[kind](made.id, made.version, labels={})
-    assert_refused(desk, stale, OutOfSequence, "update out of sequence")
-    assert_refused(desk, UPDATE[kind]("x", 1), NotFound, f"{kind} x not found")
+    assert_refused(harness, stale, OutOfSequence, "update out of sequence")
+    assert_refused(harness, UPDATE[kind]("x", 1), NotFound, f"{kind} x not found")
 
 
 @kinds
 def test_secret_or_config_in_use_cannot_be_removed(kind: str) -> None:
-    desk = Desk()
-    made = desk.ask(CREATE[kind]("key", sealed()))
+    harness = ControlHarness()
+    made = harness.ask(CREATE[kind]("key", sealed()))
     for name in ("a", "b"):
         container = ContainerSpec(image="nginx")
         if kind == "secret":
             container = replace(container, secrets=(SecretReference(made.id, "key", "key"),))
         else:
             container = replace(container, configs=(ConfigReference(made.id, "key", "/key"),))
-        desk.ask(service(name, container=container))
+        harness.ask(service(name, container=container))
         users = "service: a" if name == "a" else "services: a, b"
         text = f"{kind} 'key' is in use by the following {users}"
-        assert_refused(desk, REMOVE[kind](made.id), InvalidArgument, text)
+        assert_refused(harness, REMOVE[kind](made.id), InvalidArgument, text)
     for name in ("a", "b"):
-        desk.ask(RemoveService(desk.store.by_name("service", name).id))
-    desk.ask(REMOVE[kind](made.id))
-    assert_refused(desk, REMOVE[kind](made.id), NotFound, f"could not find {kind} {made.id}")
-    assert_refused(desk, REMOVE[kind](""), InvalidArgument, f"{kind} ID must be provided")
+        harness.ask(RemoveService(harness.store.by_name("service", name).id))
+    harness.ask(REMOVE[kind](made.id))
+    assert_refused(harness, REMOVE[kind](made.id), NotFound, f"could not find {kind} {made.id}")
+    assert_refused(harness, REMOVE[kind](""), InvalidArgument, f"{kind} ID must be provided")
 
 
 # -- volumes
@@ -359,7 +361,7 @@ VOLUMES: dict[str, Refusal] = {
 
 @pytest.mark.parametrize("case", VOLUMES)
 def test_invalid_volume_requests_are_rejected(case: str) -> None:
-    assert_refused(Desk(), *VOLUMES[case])
+    assert_refused(ControlHarness(), *VOLUMES[case])
 
 
 @pytest.mark.parametrize(
@@ -377,40 +379,40 @@ def test_invalid_volume_requests_are_rejected(case: str) -> None:
     ],
 )
 def test_only_some_volume_fields_can_be_updated(field: str, changes: dict[str, Any]) -> None:
-    desk = Desk()
-    made = desk.ask(CreateVolume(volume()))
+    harness = ControlHarness()
+    made = harness.ask(CreateVolume(volume()))
     body = UpdateVolume(made.id, made.version, volume(**changes))
-    assert_refused(desk, body, InvalidArgument, f"{field} cannot be updated")
+    assert_refused(harness, body, InvalidArgument, f"{field} cannot be updated")
     wanted = volume(labels={"a": "b"}, availability=Availability.DRAIN)
-    changed = desk.ask(UpdateVolume(made.id, made.version, wanted))
+    changed = harness.ask(UpdateVolume(made.id, made.version, wanted))
     assert changed.spec == wanted
     stale = UpdateVolume(made.id, made.version, volume())
-    assert_refused(desk, stale, OutOfSequence, "update out of sequence")
+    assert_refused(harness, stale, OutOfSequence, "update out of sequence")
 
 
 def test_volume_is_removed_at_once_or_marked_pending_delete() -> None:
-    desk = Desk()
+    harness = ControlHarness()
     text = "volume VOL already exists"
-    unmade = desk.ask(CreateVolume(volume()))
-    assert_refused(desk, CreateVolume(volume("VOL")), AlreadyExists, text)
-    desk.ask(RemoveVolume(unmade.id))
-    assert desk.store.get("volume", unmade.id) is None
-    made = desk.ask(CreateVolume(volume()))
-    made = desk.put(
+    unmade = harness.ask(CreateVolume(volume()))
+    assert_refused(harness, CreateVolume(volume("VOL")), AlreadyExists, text)
+    harness.ask(RemoveVolume(unmade.id))
+    assert harness.store.get("volume", unmade.id) is None
+    made = harness.ask(CreateVolume(volume()))
+    made = harness.put(
         replace(made, volume_id="plug-in's", publish=(VolumePublishStatus("node", "published"),))
     )
     text = "volume is still in use"
-    assert_refused(desk, RemoveVolume(made.id), FailedPrecondition, text)
-    made = desk.put(replace(made, publish=()))
-    desk.ask(RemoveVolume(made.id))
-    marked: Any = desk.store.get("volume", made.id)
+    assert_refused(harness, RemoveVolume(made.id), FailedPrecondition, text)
+    made = harness.put(replace(made, publish=()))
+    harness.ask(RemoveVolume(made.id))
+    marked: Any = harness.store.get("volume", made.id)
     assert marked.pending_delete
-    desk.put(
+    harness.put(
         Task(id="t", spec=TaskSpec(), service_id="s", slot=1, volumes=(made.id,)),
     )
-    assert_refused(desk, RemoveVolume(made.id), FailedPrecondition, text)
-    desk.ask(RemoveVolume(made.id, force=True))
-    assert desk.store.get("volume", made.id) is None
+    assert_refused(harness, RemoveVolume(made.id), FailedPrecondition, text)
+    harness.ask(RemoveVolume(made.id, force=True))
+    assert harness.store.get("volume", made.id) is None
 
 
 # -- extensions and resources
@@ -461,34 +463,34 @@ CUSTOM: dict[str, Refusal] = {
 
 @pytest.mark.parametrize("case", CUSTOM)
 def test_invalid_custom_object_requests_are_rejected(case: str) -> None:
-    assert_refused(Desk(), *CUSTOM[case])
+    assert_refused(ControlHarness(), *CUSTOM[case])
 
 
 def test_custom_object_is_created_updated_and_removed() -> None:
-    desk = Desk()
-    extension = desk.ask(CreateExtension(ExtensionSpec(name="kind")))
+    harness = ControlHarness()
+    extension = harness.ask(CreateExtension(ExtensionSpec(name="kind")))
     again = CreateExtension(ExtensionSpec(name="Kind"))
-    assert_refused(desk, again, AlreadyExists, "extension Kind already exists")
-    made = desk.ask(CreateResource(ResourceSpec(name="r", kind="kind", payload=b"1")))
+    assert_refused(harness, again, AlreadyExists, "extension Kind already exists")
+    made = harness.ask(CreateResource(ResourceSpec(name="r", kind="kind", payload=b"1")))
     taken = CreateResource(ResourceSpec(name="R", kind="kind"))
-    assert_refused(desk, taken, AlreadyExists, "A resource with name R already exists")
+    assert_refused(harness, taken, AlreadyExists, "A resource with name R already exists")
     for spec, text in (
         (ResourceSpec(name="s", kind="kind"), "cannot change resource name"),
         (ResourceSpec(name="r", kind="other"), "cannot change resource kind"),
     ):
         body = UpdateResource(made.id, made.version, spec)
-        assert_refused(desk, body, InvalidArgument, text)
+        assert_refused(harness, body, InvalidArgument, text)
     new = ResourceSpec(name="r", kind="kind", payload=b"2", labels={"a": "b"})
-    changed = desk.ask(UpdateResource(made.id, made.version, new))
+    changed = harness.ask(UpdateResource(made.id, made.version, new))
     assert changed.spec == new
     stale = UpdateResource(made.id, made.version, new)
-    assert_refused(desk, stale, InvalidArgument, "update out of sequence")
+    assert_refused(harness, stale, InvalidArgument, "update out of sequence")
     for number in range(11):
-        desk.ask(CreateResource(ResourceSpec(name=f"x{number}", kind="kind")))
+        harness.ask(CreateResource(ResourceSpec(name=f"x{number}", kind="kind")))
     users = ", ".join(["r", *(f"x{number}" for number in range(9))])
     text = f"extension 'kind' is in use by the following resource(s): {users}"
-    assert_refused(desk, RemoveExtension(extension.id), InvalidArgument, text)
-    for resource in list(desk.store.all("resource")):
-        desk.ask(RemoveResource(resource.id))
-    desk.ask(RemoveExtension(extension.id))
-    assert desk.store.count("extension") == 0
+    assert_refused(harness, RemoveExtension(extension.id), InvalidArgument, text)
+    for resource in list(harness.store.all("resource")):
+        harness.ask(RemoveResource(resource.id))
+    harness.ask(RemoveExtension(extension.id))
+    assert harness.store.count("extension") == 0

@@ -61,7 +61,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit.node.control_harness import Desk, sealed
+from unit.node.control_harness import ControlHarness, sealed
 
 IMAGE = ContainerSpec(image="nginx")
 
@@ -232,29 +232,31 @@ REFUSED: dict[str, tuple[ServiceSpec, type[SwarmError], str]] = {
 @pytest.mark.parametrize("case", REFUSED)
 def test_invalid_create_is_rejected_without_changing_the_store(case: str) -> None:
     spec, error, text = REFUSED[case]
-    desk = Desk()
-    before = desk.store.digest()
+    harness = ControlHarness()
+    before = harness.store.digest()
     with pytest.raises(SwarmError) as caught:
-        desk.ask(CreateService(spec))
+        harness.ask(CreateService(spec))
     assert str(caught.value) == text
     assert type(caught.value) is error
-    assert desk.store.digest() == before
+    assert harness.store.digest() == before
 
 
 @pytest.mark.parametrize("case", REFUSED)
 def test_update_is_refused_for_the_same_reasons(case: str) -> None:
     spec, _, text = REFUSED[case]
-    desk = Desk()
-    service = desk.ask(CreateService(web()))
+    harness = ControlHarness()
+    service = harness.ask(CreateService(web()))
     with pytest.raises(SwarmError) as caught:
-        desk.ask(UpdateService(service.id, service.version, spec))
+        harness.ask(UpdateService(service.id, service.version, spec))
     assert str(caught.value) == text
-    assert desk.store.service(service.id) == service
+    assert harness.store.service(service.id) == service
 
 
 def test_malformed_constraint_is_rejected() -> None:
     with pytest.raises(SwarmError) as caught:
-        Desk().ask(CreateService(service_spec("web", image="web", constraints=["node.role"])))
+        ControlHarness().ask(
+            CreateService(service_spec("web", image="web", constraints=["node.role"]))
+        )
     assert "node.role" in str(caught.value) or "constraint" in str(caught.value)
 
 
@@ -263,7 +265,7 @@ def test_credentials_need_their_config() -> None:
 
     privileges = Privileges(credential_spec=CredentialSpec(config="cfg"))
     with pytest.raises(InvalidArgument) as caught:
-        Desk().ask(CreateService(container(privileges=privileges)))
+        ControlHarness().ask(CreateService(container(privileges=privileges)))
     assert str(caught.value) == (
         "CredentialSpec references config 'cfg', but that config isn't in "
         "config references with RuntimeTarget"
@@ -272,22 +274,22 @@ def test_credentials_need_their_config() -> None:
 
 @pytest.mark.parametrize("name", ["web", "WEB"])
 def test_names_are_unique_whatever_their_case(name: str) -> None:
-    desk = Desk()
-    desk.ask(CreateService(web()))
+    harness = ControlHarness()
+    harness.ask(CreateService(web()))
     with pytest.raises(AlreadyExists) as caught:
-        desk.ask(CreateService(web(name=name)))
+        harness.ask(CreateService(web(name=name)))
     assert str(caught.value) == (
         f"name conflicts with an existing object: service {name} already exists"
     )
 
 
 def test_update_cannot_change_the_name_or_mode() -> None:
-    desk = Desk()
-    service = desk.ask(CreateService(web()))
+    harness = ControlHarness()
+    service = harness.ask(CreateService(web()))
 
     def refused(spec: ServiceSpec) -> SwarmError:
         with pytest.raises(SwarmError) as caught:
-            desk.ask(UpdateService(service.id, service.version, spec))
+            harness.ask(UpdateService(service.id, service.version, spec))
         return caught.value
 
     for mode in (Global(), GlobalJob(), ReplicatedJob(1, 1)):
@@ -300,9 +302,9 @@ def test_update_cannot_change_the_name_or_mode() -> None:
 
 
 def test_update_with_a_stale_version_is_rejected() -> None:
-    desk = Desk()
-    service = desk.ask(CreateService(web()))
-    changed = desk.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
+    harness = ControlHarness()
+    service = harness.ask(CreateService(web()))
+    changed = harness.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
     assert changed.version == changed.spec_version > service.version
     assert (changed.previous_spec, changed.previous_spec_version) == (service.spec, service.version)
     for body in (
@@ -310,38 +312,38 @@ def test_update_with_a_stale_version_is_rejected() -> None:
         UpdateService(service.id, service.version, None, rollback=True),
     ):
         with pytest.raises(OutOfSequence, match=r"^update out of sequence$"):
-            desk.ask(body)
+            harness.ask(body)
 
 
 def test_orchestrator_writes_do_not_make_an_update_out_of_sequence() -> None:
-    desk = Desk()
-    seen = desk.ask(CreateService(web()))
+    harness = ControlHarness()
+    seen = harness.ask(CreateService(web()))
     status = UpdateStatus(UpdateState.UPDATING, "update in progress", 1.0)
-    moved = desk.put(attrs.evolve(seen, endpoint=Endpoint(), update_status=status))
+    moved = harness.put(attrs.evolve(seen, endpoint=Endpoint(), update_status=status))
     assert moved.version > seen.version
-    changed = desk.ask(UpdateService(seen.id, seen.version, web(mode=Replicated(2))))
+    changed = harness.ask(UpdateService(seen.id, seen.version, web(mode=Replicated(2))))
     assert (changed.endpoint, changed.previous_spec) == (Endpoint(), seen.spec)
-    desk.put(attrs.evolve(changed, update_status=status))
+    harness.put(attrs.evolve(changed, update_status=status))
     for version in (seen.version, moved.version, moved.version + 100):
         with pytest.raises(OutOfSequence):  # somebody's spec would be lost
-            desk.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
-    back = desk.ask(UpdateService(seen.id, changed.version, None, rollback=True))
+            harness.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
+    back = harness.ask(UpdateService(seen.id, changed.version, None, rollback=True))
     assert back.spec == seen.spec
     for version in (seen.version, changed.version):
         with pytest.raises(OutOfSequence):  # it is the spec once seen, yet another one between
-            desk.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
-    desk.put(attrs.evolve(back, update_status=status))
-    desk.ask(UpdateService(seen.id, back.version, web(mode=Replicated(3))))
+            harness.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
+    harness.put(attrs.evolve(back, update_status=status))
+    harness.ask(UpdateService(seen.id, back.version, web(mode=Replicated(3))))
 
 
 def test_rollback_swaps_the_current_and_previous_spec() -> None:
-    desk = Desk()
-    service = desk.ask(CreateService(web()))
+    harness = ControlHarness()
+    service = harness.ask(CreateService(web()))
     with pytest.raises(FailedPrecondition) as caught:
-        desk.ask(UpdateService(service.id, service.version, None, rollback=True))
+        harness.ask(UpdateService(service.id, service.version, None, rollback=True))
     assert str(caught.value) == f"service {service.id} does not have a previous spec"
-    changed = desk.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
-    back = desk.ask(UpdateService(service.id, changed.version, None, rollback=True))
+    changed = harness.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
+    back = harness.ask(UpdateService(service.id, changed.version, None, rollback=True))
     assert back.spec == service.spec
     assert back.previous_spec == changed.spec
     assert back.update_status.state is UpdateState.ROLLBACK_STARTED
@@ -350,27 +352,27 @@ def test_rollback_swaps_the_current_and_previous_spec() -> None:
 
 def test_rolling_back_a_job_runs_it_anew() -> None:
     """Any change does; there is no rolling update that could end."""
-    desk = Desk()
-    first = desk.ask(CreateService(web(mode=ReplicatedJob(2))))
-    changed = desk.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(3))))
-    back = desk.ask(UpdateService(first.id, changed.version, None, rollback=True))
+    harness = ControlHarness()
+    first = harness.ask(CreateService(web(mode=ReplicatedJob(2))))
+    changed = harness.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(3))))
+    back = harness.ask(UpdateService(first.id, changed.version, None, rollback=True))
     assert (back.spec, back.previous_spec) == (first.spec, changed.spec)
     assert (back.job_status.iteration, back.job_status.last_execution) == (2, back.updated_at)
     assert back.update_status is None
 
 
 def test_rollback_to_a_port_now_in_use_is_rejected() -> None:
-    desk = Desk()
-    first = desk.ask(CreateService(ports(PortConfig(80, 8080))))
-    moved = desk.ask(UpdateService(first.id, first.version, web()))
+    harness = ControlHarness()
+    first = harness.ask(CreateService(ports(PortConfig(80, 8080))))
+    moved = harness.ask(UpdateService(first.id, first.version, web()))
     taker = attrs.evolve(ports(PortConfig(80, 8080)), name="taker")
-    other = desk.ask(CreateService(taker))
+    other = harness.ask(CreateService(taker))
     with pytest.raises(InvalidArgument) as caught:
-        desk.ask(UpdateService(first.id, moved.version, None, rollback=True))
+        harness.ask(UpdateService(first.id, moved.version, None, rollback=True))
     assert str(caught.value) == (
         f"port '8080' is already in use by service 'taker' ({other.id}) as an ingress port"
     )
-    assert desk.store.service(first.id) == moved
+    assert harness.store.service(first.id) == moved
 
 
 @pytest.mark.parametrize(
@@ -383,24 +385,24 @@ def test_rollback_to_a_port_now_in_use_is_rejected() -> None:
 )
 def test_missing_objects_raise_not_found(body: Any, text: str) -> None:
     with pytest.raises(NotFound) as caught:
-        Desk().ask(body)
+        ControlHarness().ask(body)
     assert str(caught.value) == text
 
 
 def test_task_can_be_removed() -> None:
-    desk = Desk()
-    desk.put(Task(id="t", spec=TaskSpec(container=IMAGE), service_id="s", slot=1))
-    desk.ask(RemoveTask("t"))
-    assert desk.store.task("t") is None
+    harness = ControlHarness()
+    harness.put(Task(id="t", spec=TaskSpec(container=IMAGE), service_id="s", slot=1))
+    harness.ask(RemoveTask("t"))
+    assert harness.store.task("t") is None
 
 
 def test_a_published_port_needs_the_ingress_network() -> None:
-    desk = Desk()
-    desk.ask(RemoveNetwork(desk.store.by_name("network", "ingress").id))
+    harness = ControlHarness()
+    harness.ask(RemoveNetwork(harness.store.by_name("network", "ingress").id))
     with pytest.raises(FailedPrecondition) as caught:
-        desk.ask(CreateService(ports(PortConfig(80, 8080))))
+        harness.ask(CreateService(ports(PortConfig(80, 8080))))
     assert str(caught.value) == ("service needs ingress network, but no ingress network is present")
-    desk.ask(CreateService(ports(PortConfig(80, 8080, publish_mode=PublishMode.HOST))))
+    harness.ask(CreateService(ports(PortConfig(80, 8080, publish_mode=PublishMode.HOST))))
 
 
 INGRESS, HOST = PublishMode.INGRESS, PublishMode.HOST
@@ -416,60 +418,60 @@ INGRESS, HOST = PublishMode.INGRESS, PublishMode.HOST
     ],
 )
 def test_port_conflicts_name_the_holder(first: PublishMode, second: PublishMode, how: str) -> None:
-    desk = Desk()
-    holder = desk.ask(CreateService(ports(PortConfig(80, 8080, publish_mode=first))))
+    harness = ControlHarness()
+    holder = harness.ask(CreateService(ports(PortConfig(80, 8080, publish_mode=first))))
     other = attrs.evolve(ports(PortConfig(80, 8080, publish_mode=second)), name="other")
     if how is None:
-        desk.ask(CreateService(other))
+        harness.ask(CreateService(other))
         return
     with pytest.raises(InvalidArgument) as caught:
-        desk.ask(CreateService(other))
+        harness.ask(CreateService(other))
     assert (
         str(caught.value) == f"port '8080' is already in use by service 'web' ({holder.id}) {how}"
     )
     udp = PortConfig(80, 8080, protocol=Protocol.UDP, publish_mode=second)
-    desk.ask(CreateService(attrs.evolve(ports(udp), name="udp")))
+    harness.ask(CreateService(attrs.evolve(ports(udp), name="udp")))
 
 
 def test_a_port_conflict_is_found_in_an_update_too() -> None:
-    desk = Desk()
-    desk.ask(CreateService(ports(PortConfig(80, 8080))))
-    other = desk.ask(CreateService(web(name="other")))
+    harness = ControlHarness()
+    harness.ask(CreateService(ports(PortConfig(80, 8080))))
+    other = harness.ask(CreateService(web(name="other")))
     taken = attrs.evolve(ports(PortConfig(80, 8080)), name="other")
     with pytest.raises(InvalidArgument, match="port '8080' is already in use"):
-        desk.ask(UpdateService(other.id, other.version, taken))
+        harness.ask(UpdateService(other.id, other.version, taken))
 
 
 def test_networks_may_be_named_and_are_remembered_by_id() -> None:
-    desk = Desk()
-    network = desk.ask(CreateNetwork(NetworkSpec(name="net1")))
-    made = desk.ask(CreateService(task(networks=(NetworkAttachmentConfig("net1"),))))
+    harness = ControlHarness()
+    network = harness.ask(CreateNetwork(NetworkSpec(name="net1")))
+    made = harness.ask(CreateService(task(networks=(NetworkAttachmentConfig("net1"),))))
     assert [one.target for one in made.spec.task.networks] == [network.id]
-    assert [one.id for one in desk.store.services_using("network", network.id)] == [made.id]
+    assert [one.id for one in harness.store.services_using("network", network.id)] == [made.id]
 
 
 def test_files_that_exist_are_accepted() -> None:
-    desk = Desk()
-    secret = desk.ask(CreateSecret(SecretSpec(name="key"), sealed()))
-    config = desk.ask(CreateConfig(ConfigSpec(name="conf"), sealed()))
+    harness = ControlHarness()
+    secret = harness.ask(CreateSecret(SecretSpec(name="key"), sealed()))
+    config = harness.ask(CreateConfig(ConfigSpec(name="conf"), sealed()))
     spec = container(
         secrets=(SecretReference(secret.id, "key", "key"),),
         configs=(ConfigReference(config.id, "conf", "/conf"),),
     )
-    made = desk.ask(CreateService(spec))
-    assert [one.id for one in desk.store.services_using("secret", secret.id)] == [made.id]
+    made = harness.ask(CreateService(spec))
+    assert [one.id for one in harness.store.services_using("secret", secret.id)] == [made.id]
     wrong = attrs.evolve(
         container(secrets=(SecretReference(secret.id, "other", "key"),)), name="wrong"
     )
     with pytest.raises(InvalidArgument, match=r"^secret not found: other$"):
-        desk.ask(CreateService(wrong))
+        harness.ask(CreateService(wrong))
 
 
 def test_updating_a_job_starts_a_new_run() -> None:
-    desk = Desk()
-    job = desk.ask(CreateService(web(mode=ReplicatedJob(1, 1))))
+    harness = ControlHarness()
+    job = harness.ask(CreateService(web(mode=ReplicatedJob(1, 1))))
     assert job.job_status.iteration == 0
-    again = desk.ask(
+    again = harness.ask(
         UpdateService(job.id, job.version, attrs.evolve(job.spec, labels={"again": "1"}))
     )
     assert again.job_status.iteration == 1

@@ -8,32 +8,32 @@ from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.node import leadership
 from pyswarm.orchestrator.order import RECONCILERS
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 
 def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bench = Bench.formed(3, 1)
-    bench.ask("m1", CreateService(service_spec("before", image="web", replicas=3)))
+    cluster = SteppedCluster.formed(3, 1)
+    cluster.ask("m1", CreateService(service_spec("before", image="web", replicas=3)))
     monkeypatch.setattr(leadership, "OBJECTS_PER_STEP", 1)
-    bench.crash("m1")
-    leader = bench.new_leader(besides="m1")
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
     first = leader.leadership
     begun = len(first.reconcilers)
     assert 1 <= begun < len(RECONCILERS)
     assert not first.is_idle
-    token = bench.send(leader.name, CreateService(service_spec("meanwhile", image="web")))
+    token = cluster.send(leader.name, CreateService(service_spec("meanwhile", image="web")))
     while len(first.reconcilers) < len(RECONCILERS):
         begun = len(first.reconcilers)
         assert token not in leader.replies
-        assert leader.node.wake_at() <= bench.now, "the next one is due at once"
-        bench.tick()
+        assert leader.node.wake_at() <= cluster.now, "the next one is due at once"
+        cluster.tick()
         assert len(first.reconcilers) > begun
-    assert bench.answer(leader.name, token)[1] is None
+    assert cluster.answer(leader.name, token)[1] is None
     assert leader.leadership is first, "nobody stood against it meanwhile"
     assert [type(one) for one in first.reconcilers] == list(RECONCILERS)
-    bench.settle()
+    cluster.settle()
 
 
 def test_many_nodes_are_marked_unknown_over_several_entries(
@@ -41,12 +41,12 @@ def test_many_nodes_are_marked_unknown_over_several_entries(
 ) -> None:
     """One entry for each part; what waits behind them comes with the last."""
     monkeypatch.setattr(leadership, "UNKNOWN_NODES_PER_TURN", 2)
-    bench = Bench.formed(3, 2)
-    bench.crash("m1")
-    seen = {one.name: len(one.commits) for one in bench.managers()}
-    leader = bench.new_leader(besides="m1")
-    token = bench.send(leader.name, CreateService(service_spec("waiting", image="web")))
-    assert bench.answer(leader.name, token)[1] is None
+    cluster = SteppedCluster.formed(3, 2)
+    cluster.crash("m1")
+    seen = {one.name: len(one.commits) for one in cluster.managers()}
+    leader = cluster.new_leader(besides="m1")
+    token = cluster.send(leader.name, CreateService(service_spec("waiting", image="web")))
+    assert cluster.answer(leader.name, token)[1] is None
     commits = leader.commits[seen[leader.name] :]
     parts = [
         {one.id for one in commit.changes if one.because.code == "new-leader"} for commit in commits
@@ -59,6 +59,6 @@ def test_many_nodes_are_marked_unknown_over_several_entries(
 
 
 def test_unset_heartbeat_period_uses_the_default() -> None:
-    bench = Bench.formed(1, spec=SwarmSpec(heartbeat_period=0.0))
-    bench.wait(30.0)
-    assert [node.state for node in bench["m1"].store.nodes()] == [NodeState.READY]
+    cluster = SteppedCluster.formed(1, spec=SwarmSpec(heartbeat_period=0.0))
+    cluster.wait(30.0)
+    assert [node.state for node in cluster["m1"].store.nodes()] == [NodeState.READY]

@@ -36,7 +36,7 @@ from pyswarm.scheduler import Scheduler, rankings
 from pyswarm.sdk.events import Event
 from pyswarm.store import watch
 from pyswarm.web import feed
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
 
@@ -62,16 +62,16 @@ def reachable(root, without=()):
 
 
 def test_no_part_of_a_leader_remembers_removed_objects():
-    bench = Bench.formed(1, 2)
-    leader = bench["m1"]
+    cluster = SteppedCluster.formed(1, 2)
+    leader = cluster["m1"]
     small = IPAMOptions(configs=(IPAMConfig("10.9.0.0/29"),))
-    network = bench.ask("m1", CreateNetwork(NetworkSpec("gone", ipam=small)))
-    stays = bench.ask(
+    network = cluster.ask("m1", CreateNetwork(NetworkSpec("gone", ipam=small)))
+    stays = cluster.ask(
         "m1",
         CreateNetwork(NetworkSpec("stays", ipam=IPAMOptions(configs=(IPAMConfig("10.8.0.0/29"),)))),
     )
     # This service uses up its subnet, and never has a task that others could start after.
-    bench.ask(
+    cluster.ask(
         "m1",
         CreateService(
             service_spec(
@@ -79,7 +79,7 @@ def test_no_part_of_a_leader_remembers_removed_objects():
             )
         ),
     )
-    secret = bench.ask("m1", CreateSecret(SecretSpec("gone"), PAYLOAD))
+    secret = cluster.ask("m1", CreateSecret(SecretSpec("gone"), PAYLOAD))
     file = SecretReference(secret.id, "gone", "gone")
     kinds = [
         {"replicas": 9, "ports": [80], "update_parallelism": 0},
@@ -98,23 +98,23 @@ def test_no_part_of_a_leader_remembers_removed_objects():
             service_spec(f"gone-{number}", image="web", **options), secrets=[file]
         )
         after = (("full", "started"),) if number == 7 else ()
-        services.append(bench.ask("m1", CreateService(spec, after=after)))
-    bench.settle()
+        services.append(cluster.ask("m1", CreateService(spec, after=after)))
+    cluster.settle()
     for one in services:
         spec = replace(one.spec, task=replace(one.spec.task, force_update=1))
-        bench.ask("m1", UpdateService(one.id, one.version, spec))
-    bench.settle()
+        cluster.ask("m1", UpdateService(one.id, one.version, spec))
+    cluster.settle()
     (node,) = leader.store.nodes_by_hostname("w2")
-    bench.crash("w2")
-    bench.ask("m1", RemoveNode(node.id, force=True))
+    cluster.crash("w2")
+    cluster.ask("m1", RemoveNode(node.id, force=True))
     for one in services:
-        bench.ask("m1", RemoveService(one.id))
-    bench.settle()
-    bench.ask("m1", RemoveSecret(secret.id))
-    bench.ask("m1", RemoveNetwork(network.id))
-    bench.wait(70)  # deadlines that were cancelled leave their heap when they are due
-    bench.ask("m1", CreateService(service_spec("stays", image="web")))
-    store = bench.settle().store
+        cluster.ask("m1", RemoveService(one.id))
+    cluster.settle()
+    cluster.ask("m1", RemoveSecret(secret.id))
+    cluster.ask("m1", RemoveNetwork(network.id))
+    cluster.wait(70)  # deadlines that were cancelled leave their heap when they are due
+    cluster.ask("m1", CreateService(service_spec("stays", image="web")))
+    store = cluster.settle().store
     assert store.count("task") == 10 and store.network(stays.id)
 
     changed = {change.id for commit in leader.commits for change in commit.changes}
@@ -150,13 +150,13 @@ def test_history_and_log_keep_a_bounded_number_of_bytes(monkeypatch):
     monkeypatch.setattr(watch, "HISTORY_BYTES_MAX", 500_000)
     monkeypatch.setattr(snapshots, "LOG_BYTES_MAX", 500_000)
     monkeypatch.setattr(snapshots, "KEPT_BYTES_MAX", 200_000)
-    bench = Bench.formed(2)
+    cluster = SteppedCluster.formed(2)
     for number in range(40):
         payload = replace(PAYLOAD, ciphertext=bytes([number]) * 100_000)
-        secret = bench.ask("m1", CreateSecret(SecretSpec("gone"), payload))
-        bench.ask("m1", RemoveSecret(secret.id))
-    bench.settle()
-    for manager in bench.managers():
+        secret = cluster.ask("m1", CreateSecret(SecretSpec("gone"), payload))
+        cluster.ask("m1", RemoveSecret(secret.id))
+    cluster.settle()
+    for manager in cluster.managers():
         held = sum(len(obj) for obj, _ in reachable(manager.node) if isinstance(obj, bytes))
         assert held < 1_700_000
 

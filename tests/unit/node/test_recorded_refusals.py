@@ -52,7 +52,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit.node.control_harness import Desk, sealed
+from unit.node.control_harness import ControlHarness, sealed
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "errors.jsonl"
 _refusal = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
@@ -95,74 +95,74 @@ def spec(name: str = "e1", **fields: Any) -> ServiceSpec:
     return ServiceSpec(name=name, task=TaskSpec(container=made, **task), **fields)
 
 
-def create(name: str = "e1", **fields: Any) -> Callable[[Desk], Any]:
-    return lambda desk: CreateService(spec(name, **fields))
+def create(name: str = "e1", **fields: Any) -> Callable[[ControlHarness], Any]:
+    return lambda harness: CreateService(spec(name, **fields))
 
 
-def update(off: int = 0, **fields: Any) -> Callable[[Desk], Any]:
-    def body(desk: Desk) -> UpdateService:
-        base = by_name(desk, "service", "base")
+def update(off: int = 0, **fields: Any) -> Callable[[ControlHarness], Any]:
+    def body(harness: ControlHarness) -> UpdateService:
+        base = by_name(harness, "service", "base")
         return UpdateService(base.id, base.version + off, spec(**{"name": "base", **fields}))
 
     return body
 
 
-def by_name(desk: Desk, kind: str, name: str) -> Any:
-    found = desk.store.by_name(kind, name)
+def by_name(harness: ControlHarness, kind: str, name: str) -> Any:
+    found = harness.store.by_name(kind, name)
     assert found is not None
     return found
 
 
-def secret(**fields: Any) -> Callable[[Desk], Any]:
-    def body(desk: Desk) -> CreateService:
-        held = by_name(desk, "secret", "es1").id
+def secret(**fields: Any) -> Callable[[ControlHarness], Any]:
+    def body(harness: ControlHarness) -> CreateService:
+        held = by_name(harness, "secret", "es1").id
         reference = SecretReference(**{"secret_id": held, "target": "x", **fields})
         return CreateService(spec(container={"secrets": (reference,)}))
 
     return body
 
 
-def config(**fields: Any) -> Callable[[Desk], Any]:
-    def body(desk: Desk) -> CreateService:
-        held = by_name(desk, "config", "ec1").id
+def config(**fields: Any) -> Callable[[ControlHarness], Any]:
+    def body(harness: ControlHarness) -> CreateService:
+        held = by_name(harness, "config", "ec1").id
         reference = ConfigReference(**{"config_id": held, "target": "x", **fields})
         return CreateService(spec(container={"configs": (reference,)}))
 
     return body
 
 
-def constraint(text: str) -> Callable[[Desk], Any]:
+def constraint(text: str) -> Callable[[ControlHarness], Any]:
     return create(placement=Placement(constraints=(text,)))
 
 
-def ports(*ports: PortConfig, name: str = "e1") -> Callable[[Desk], Any]:
+def ports(*ports: PortConfig, name: str = "e1") -> Callable[[ControlHarness], Any]:
     return create(name, endpoint=EndpointSpec(ports=ports))
 
 
-def payload(kind: str, name: str, length: int = 3) -> Callable[[Desk], Any]:
+def payload(kind: str, name: str, length: int = 3) -> Callable[[ControlHarness], Any]:
     data = sealed(length) if length else None
     if kind == "secret":
-        return lambda desk: CreateSecret(SecretSpec(name=name), data)
-    return lambda desk: CreateConfig(ConfigSpec(name=name), data)
+        return lambda harness: CreateSecret(SecretSpec(name=name), data)
+    return lambda harness: CreateConfig(ConfigSpec(name=name), data)
 
 
-def relabel(kind: str, off: int = 0, **changes: Any) -> Callable[[Desk], Any]:
-    def body(desk: Desk) -> Any:
-        held = by_name(desk, kind, "es1" if kind == "secret" else "ec1")
+def relabel(kind: str, off: int = 0, **changes: Any) -> Callable[[ControlHarness], Any]:
+    def body(harness: ControlHarness) -> Any:
+        held = by_name(harness, kind, "es1" if kind == "secret" else "ec1")
         request = UpdateSecret if kind == "secret" else UpdateConfig_
         return request(held.id, held.version + off, labels={"x": "z"}, **changes)
 
     return body
 
 
-def remove(kind: str) -> Callable[[Desk], Any]:
+def remove(kind: str) -> Callable[[ControlHarness], Any]:
     request = RemoveSecret if kind == "secret" else RemoveConfig
-    return lambda desk: request(by_name(desk, kind, "es1" if kind == "secret" else "ec1").id)
+    return lambda harness: request(by_name(harness, kind, "es1" if kind == "secret" else "ec1").id)
 
 
 LOST = "abcdefghijklmnopqrstuvwxy"
 HOST = PublishMode.HOST
-ASKED: dict[str, Callable[[Desk], Any]] = {
+ASKED: dict[str, Callable[[ControlHarness], Any]] = {
     "service create: no image": create(container={"image": ""}),
     "service create: duplicate name": create("base"),
     "service create: duplicate name, other case": create("BASE"),
@@ -248,39 +248,39 @@ ELSEWHERE = {
 }
 
 
-def furnished() -> Desk:
+def furnished() -> ControlHarness:
     """The swarm that was asked: a service, a secret, a config, and one that uses both."""
-    desk = Desk()
-    desk.ask(CreateNetwork(NetworkSpec(name="my-network")))
-    key = desk.ask(CreateSecret(SecretSpec(name="es1"), sealed(1)))
-    site = desk.ask(CreateConfig(ConfigSpec(name="ec1"), sealed(1)))
-    desk.ask(CreateConfig(ConfigSpec(name="a" * 64), sealed(1)))
-    desk.ask(CreateService(spec("base")))
-    desk.ask(CreateService(spec("pubA", endpoint=EndpointSpec(ports=(PortConfig(80, 9000),)))))
+    harness = ControlHarness()
+    harness.ask(CreateNetwork(NetworkSpec(name="my-network")))
+    key = harness.ask(CreateSecret(SecretSpec(name="es1"), sealed(1)))
+    site = harness.ask(CreateConfig(ConfigSpec(name="ec1"), sealed(1)))
+    harness.ask(CreateConfig(ConfigSpec(name="a" * 64), sealed(1)))
+    harness.ask(CreateService(spec("base")))
+    harness.ask(CreateService(spec("pubA", endpoint=EndpointSpec(ports=(PortConfig(80, 9000),)))))
     files = {
         "secrets": (SecretReference(key.id, "es1", "es1"),),
         "configs": (ConfigReference(site.id, "ec1", "/ec1"),),
     }
-    desk.ask(CreateService(spec("user1", container=files)))
-    return desk
+    harness.ask(CreateService(spec("user1", container=files)))
+    return harness
 
 
 @pytest.mark.parametrize("case", ASKED)
 def test_request_is_rejected_as_recorded(case: str) -> None:
     code, text = RECORDED[case]
-    desk = furnished()
-    body = ASKED[case](desk)
-    before = desk.store.digest()
+    harness = furnished()
+    body = ASKED[case](harness)
+    before = harness.store.digest()
     with pytest.raises(SwarmError) as caught:
-        desk.ask(body)
+        harness.ask(body)
     assert _id.sub("ID", str(caught.value)) == _id.sub("ID", MEANT.get(text, text))
     assert caught.value.code in CODES[code]
-    assert desk.store.digest() == before, "nothing is half done"
+    assert harness.store.digest() == before, "nothing is half done"
 
 
 def test_a_config_may_have_a_driver_and_then_needs_no_data() -> None:
-    desk = furnished()
-    made = desk.ask(CreateConfig(ConfigSpec(name="qd", driver=Driver("bogus")), None))
+    harness = furnished()
+    made = harness.ask(CreateConfig(ConfigSpec(name="qd", driver=Driver("bogus")), None))
     assert made.payload is None
 
 

@@ -8,7 +8,7 @@ from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.model import ContainerSpec, SecretReference, SecretSpec, ServiceSpec, TaskSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateSecret, CreateService, UpdateSecret, UpdateService
-from unit.node.control_harness import Desk, sealed
+from unit.node.control_harness import ControlHarness, sealed
 
 
 def web(id: str, name: str) -> ServiceSpec:
@@ -17,26 +17,26 @@ def web(id: str, name: str) -> ServiceSpec:
 
 
 def test_new_secret_version_takes_over_the_original_name() -> None:
-    desk = Desk(format=FORMAT)
-    first = desk.ask(CreateSecret(SecretSpec("key"), sealed(1)))
-    second = desk.ask(CreateSecret(SecretSpec("key_v2"), sealed(2), version_of="key"))
-    service = desk.ask(CreateService(web(first.id, "key")))
-    service = desk.ask(UpdateService(service.id, service.version, web(second.id, "key_v2")))
+    harness = ControlHarness(format=FORMAT)
+    first = harness.ask(CreateSecret(SecretSpec("key"), sealed(1)))
+    second = harness.ask(CreateSecret(SecretSpec("key_v2"), sealed(2), version_of="key"))
+    service = harness.ask(CreateService(web(first.id, "key")))
+    service = harness.ask(UpdateService(service.id, service.version, web(second.id, "key_v2")))
 
     with pytest.raises(OutOfSequence):
-        desk.ask(UpdateSecret(second.id, second.version - 1, name="key"))
+        harness.ask(UpdateSecret(second.id, second.version - 1, name="key"))
     with pytest.raises(InvalidArgument, match="only updates to Labels"):
-        desk.ask(UpdateSecret(second.id, second.version, name="another"))
-    desk.ask(UpdateSecret(second.id, second.version, name="key"))
-    assert desk.store.by_name("secret", "key").id == second.id
-    assert desk.store.by_name("secret", "key_v2").id == first.id
+        harness.ask(UpdateSecret(second.id, second.version, name="another"))
+    harness.ask(UpdateSecret(second.id, second.version, name="key"))
+    assert harness.store.by_name("secret", "key").id == second.id
+    assert harness.store.by_name("secret", "key_v2").id == first.id
 
     # What a client has read keeps its meaning, and so does the spec before.
-    service = desk.ask(UpdateService(service.id, service.version, web(second.id, "key_v2")))
+    service = harness.ask(UpdateService(service.id, service.version, web(second.id, "key_v2")))
     assert service.spec == web(second.id, "key")
     with pytest.raises(InvalidArgument, match="secret not found: other"):
-        desk.ask(UpdateService(service.id, service.version, web(second.id, "other")))
-    first_again = desk.store.by_name("secret", "key_v2")
-    desk.ask(UpdateSecret(first.id, first_again.version, name="key"))
-    back = desk.ask(UpdateService(service.id, service.version, rollback=True))
+        harness.ask(UpdateService(service.id, service.version, web(second.id, "other")))
+    first_again = harness.store.by_name("secret", "key_v2")
+    harness.ask(UpdateSecret(first.id, first_again.version, name="key"))
+    back = harness.ask(UpdateService(service.id, service.version, rollback=True))
     assert back.spec == web(second.id, "key_v2")

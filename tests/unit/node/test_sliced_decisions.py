@@ -6,7 +6,7 @@ from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.model import service_spec
 from pyswarm.model.requests import CreateService, Together
 from pyswarm.node import Wake
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 
 def stack(count: int, *more: CreateService) -> Together:
@@ -15,19 +15,19 @@ def stack(count: int, *more: CreateService) -> Together:
 
 
 def test_a_stack_is_decided_in_slices_and_committed_at_once() -> None:
-    bench = Bench.formed(1)
-    leader = bench["m1"]
-    large = bench.send("m1", stack(500))
+    cluster = SteppedCluster.formed(1)
+    leader = cluster["m1"]
+    large = cluster.send("m1", stack(500))
     assert leader.is_deciding
-    small = bench.send("m1", CreateService(service_spec("late", image="web")))
+    small = cluster.send("m1", CreateService(service_spec("late", image="web")))
     assert not list(leader.store.services()), "readers see settled state only"
     slices = 0
     while leader.is_deciding:
-        assert leader.node.wake_at() <= bench.now, "the next slice is due at once"
-        bench.step("m1", Wake(bench.wall(leader)))
+        assert leader.node.wake_at() <= cluster.now, "the next slice is due at once"
+        cluster.step("m1", Wake(cluster.wall(leader)))
         slices += 1
     assert slices > 10
-    bench.pump()
+    cluster.pump()
     assert [leader.replies[token][1] for token in (large, small)] == [None, None]
     made = [
         (kinds.count("service"), kinds.count("task"))
@@ -35,28 +35,28 @@ def test_a_stack_is_decided_in_slices_and_committed_at_once() -> None:
         if "service" in (kinds := [one.kind for one in commit.changes if one.old is None])
     ]
     assert made == [(500, 500), (1, 1)], "what came meanwhile had its own turn"
-    bench.check()
+    cluster.check()
 
 
 def test_a_step_that_is_refused_late_leaves_nothing_of_the_earlier_slices() -> None:
-    bench = Bench.formed(1)
+    cluster = SteppedCluster.formed(1)
     bad = CreateService(service_spec("-", image="web"))
-    token = bench.send("m1", stack(100, bad))
-    assert bench["m1"].is_deciding
-    bench.pump()
-    assert isinstance(bench["m1"].replies[token][1], InvalidArgument)
-    assert not list(bench["m1"].store.services())
-    bench.check()
+    token = cluster.send("m1", stack(100, bad))
+    assert cluster["m1"].is_deciding
+    cluster.pump()
+    assert isinstance(cluster["m1"].replies[token][1], InvalidArgument)
+    assert not list(cluster["m1"].store.services())
+    cluster.check()
 
 
 def test_a_leader_that_steps_down_between_slices_has_applied_nothing() -> None:
-    bench = Bench.formed(3)
-    leader = next(one for one in bench.stations.values() if one.leads)
-    token = bench.send(leader.name, stack(500))
+    cluster = SteppedCluster.formed(3)
+    leader = next(one for one in cluster.hosts.values() if one.leads)
+    token = cluster.send(leader.name, stack(500))
     assert leader.is_deciding
     leader.node.manager.resign("a test")
     leader.node.manager.replica.step_down()
-    bench.step(leader.name, Wake(bench.wall(leader)))
+    cluster.step(leader.name, Wake(cluster.wall(leader)))
     error = leader.replies[token][1]
     assert isinstance(error, Unavailable)
     assert error.details["outcome"] == "not_applied"

@@ -12,7 +12,7 @@ from pyswarm.orchestrator import replicated
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.scheduler import Scheduler
-from unit.node.stepped_cluster import Bench
+from unit.node.stepped_cluster import SteppedCluster
 
 
 def create(name, **options):
@@ -86,8 +86,8 @@ def invalid_string(monkeypatch):
     with_reconciler(monkeypatch, lambda tx: "\ud800")
 
 
-def events(bench, name):
-    return [one for each in bench.stations.values() for one in each.events if one.event == name]
+def events(cluster, name):
+    return [one for each in cluster.hosts.values() for one in each.events if one.event == name]
 
 
 def running(store, name):
@@ -101,81 +101,81 @@ def running(store, name):
 )
 def test_failing_object_is_set_aside_until_an_update_repairs_it(monkeypatch, fault):
     fault(monkeypatch)
-    bench = Bench.formed(1)
-    leader = bench["m1"]
+    cluster = SteppedCluster.formed(1)
+    leader = cluster["m1"]
     term = leader.leadership.term
     leader.is_disk_held = True
-    tokens = [bench.send("m1", create(name)) for name in ("first", "before")]
-    tokens.append(bench.send("m1", create("offender", labels={"bad": ""})))
-    tokens.append(bench.send("m1", create("after", ports=["80:80"])))
+    tokens = [cluster.send("m1", create(name)) for name in ("first", "before")]
+    tokens.append(cluster.send("m1", create("offender", labels={"bad": ""})))
+    tokens.append(cluster.send("m1", create("after", ports=["80:80"])))
     leader.is_disk_held = False
-    assert [bench.answer("m1", token)[1] for token in tokens] == [None] * 4
-    bench.wait(2 * supervisor.RETRY_FIRST_S)
-    bench.ask("m1", create("later"))
-    store = bench.settle().store
+    assert [cluster.answer("m1", token)[1] for token in tokens] == [None] * 4
+    cluster.wait(2 * supervisor.RETRY_FIRST_S)
+    cluster.ask("m1", create("later"))
+    store = cluster.settle().store
     assert all(running(store, name) for name in ("first", "before", "after", "later"))
     (offender,) = [one for one in store.services() if one.set_aside]
     assert offender.spec.name == "offender"
-    (report,) = events(bench, "object.set-aside")
+    (report,) = events(cluster, "object.set-aside")
     assert (report.fields["name"], report.fields["error"]) == ("offender", offender.set_aside)
 
     repaired = replace(offender.spec, labels={}, task=replace(offender.spec.task, force_update=1))
     if fault in (in_addresses, in_placement):  # the waiting task has the label too
         monkeypatch.undo()
-    assert not bench.ask("m1", UpdateService(offender.id, offender.version, repaired)).set_aside
-    assert running(bench.settle().store, "offender")
-    assert len(events(bench, "turn.failed")) == 1
+    assert not cluster.ask("m1", UpdateService(offender.id, offender.version, repaired)).set_aside
+    assert running(cluster.settle().store, "offender")
+    assert len(events(cluster, "turn.failed")) == 1
     assert leader.leadership.term == term
-    bench.check()
+    cluster.check()
 
 
 def test_the_next_leader_does_not_fail_again_and_resumes_it_later(monkeypatch):
     in_placement(monkeypatch)
-    bench = Bench.formed(3)
-    assert "a bug" in bench.ask("m1", create("offender", labels={"bad": ""})).set_aside
-    bench.settle()
-    bench.crash("m1")
-    leader = bench.new_leader(besides="m1")
-    bench.ask(leader.name, create("later"))
-    bench.wait_until(lambda: bool(running(leader.store, "later")))
+    cluster = SteppedCluster.formed(3)
+    assert "a bug" in cluster.ask("m1", create("offender", labels={"bad": ""})).set_aside
+    cluster.settle()
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    cluster.ask(leader.name, create("later"))
+    cluster.wait_until(lambda: bool(running(leader.store, "later")))
     monkeypatch.undo()
-    bench.wait_until(lambda: bool(running(leader.store, "offender")))
+    cluster.wait_until(lambda: bool(running(leader.store, "offender")))
     assert not leader.store.by_name("service", "offender").set_aside
-    assert len(events(bench, "turn.failed")) == len(events(bench, "object.resumed")) == 1
+    assert len(events(cluster, "turn.failed")) == len(events(cluster, "object.resumed")) == 1
 
 
 def test_a_stored_object_that_breaks_a_rebuild_keeps_its_tasks_and_leases(monkeypatch):
-    bench = Bench.formed(1)
-    offender = bench.ask("m1", create("offender", labels={"bad": ""}, ports=[80], replicas=2))
-    before = running(bench.settle().store, "offender")
+    cluster = SteppedCluster.formed(1)
+    offender = cluster.ask("m1", create("offender", labels={"bad": ""}, ports=[80], replicas=2))
+    before = running(cluster.settle().store, "offender")
     breaking(monkeypatch, replicated, "is_replicated", lambda one: is_bad(one.spec.labels))
-    bench["m1"].node.manager.replica.step_down()
-    bench.settle()
-    later = bench.ask("m1", create("later", ports=[80]))
-    store = bench.settle().store
+    cluster["m1"].node.manager.replica.step_down()
+    cluster.settle()
+    later = cluster.ask("m1", create("later", ports=[80]))
+    store = cluster.settle().store
     assert store.service(offender.id).set_aside
     assert running(store, "offender") == before
     assert later.endpoint.ports != offender.endpoint.ports
     assert running(store, "later")[0].networks not in [task.networks for task in before]
-    bench.ask("m1", RemoveService(offender.id))
-    assert not bench.settle().store.tasks_of_service(offender.id)
+    cluster.ask("m1", RemoveService(offender.id))
+    assert not cluster.settle().store.tasks_of_service(offender.id)
 
 
 def test_a_node_is_set_aside_like_a_service(monkeypatch):
-    bench = Bench.formed(1, 1)
+    cluster = SteppedCluster.formed(1, 1)
     breaking(monkeypatch, Scheduler, "upsert_node", lambda _, node: is_bad(node.spec.labels))
-    (node,) = bench["m1"].store.nodes_by_hostname("w1")
+    (node,) = cluster["m1"].store.nodes_by_hostname("w1")
     spec = replace(node.spec, labels={"bad": ""}, availability=Availability.ACTIVE)
-    bench.ask("m1", UpdateNode(node.id, node.version, spec))
-    bench.ask("m1", create("web", replicas=2))
-    tasks = running(bench.settle().store, "web")
+    cluster.ask("m1", UpdateNode(node.id, node.version, spec))
+    cluster.ask("m1", create("web", replicas=2))
+    tasks = running(cluster.settle().store, "web")
     assert len(tasks) == 2 and node.id not in [task.node_id for task in tasks]
-    assert [one.fields["name"] for one in events(bench, "object.set-aside")] == ["w1"]
+    assert [one.fields["name"] for one in events(cluster, "object.set-aside")] == ["w1"]
 
 
 def test_a_reconciler_that_fails_for_every_object_is_set_aside_itself(monkeypatch):
-    bench = Bench.formed(1)
+    cluster = SteppedCluster.formed(1)
     breaking(monkeypatch, Reaper, "reconcile", lambda *_: True)
-    bench.ask("m1", create("web"))
-    assert [task.state for task in bench.settle().store.tasks()] == [TaskState.RUNNING]
-    assert [one.fields["name"] for one in events(bench, "object.set-aside")] == ["Reaper"]
+    cluster.ask("m1", create("web"))
+    assert [task.state for task in cluster.settle().store.tasks()] == [TaskState.RUNNING]
+    assert [one.fields["name"] for one in events(cluster, "object.set-aside")] == ["Reaper"]

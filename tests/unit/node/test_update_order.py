@@ -11,30 +11,32 @@ from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, ser
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
 
-from .control_harness import Desk
+from .control_harness import ControlHarness
 
 PORTS = ["8080:80@host"]
 
 
-def desk_with(service: dict[str, Any], nodes: int = 2, on: int = 2) -> tuple[Desk, Service]:
+def desk_with(
+    service: dict[str, Any], nodes: int = 2, on: int = 2
+) -> tuple[ControlHarness, Service]:
     """A service with a task on each of the first ``on`` nodes."""
-    desk = Desk()
+    harness = ControlHarness()
     for number in range(1, nodes + 1):
-        desk.node(f"n{number}")
+        harness.node(f"n{number}")
     options = {"image": "one", "ports": PORTS, "update_order": "start-first", **service}
-    created: Service = desk.ask(CreateService(service_spec("web", **options)))
+    created: Service = harness.ask(CreateService(service_spec("web", **options)))
     for number in range(1, on + 1):
-        desk.put(
+        harness.put(
             Task(f"t{number}", created.id, created.spec.task, slot=number, node_id=f"n{number}")
         )
-    return desk, created
+    return harness, created
 
 
-def update(desk: Desk, service: Service, **changes: Any) -> Service:
-    current = desk.store.service(service.id)
+def update(harness: ControlHarness, service: Service, **changes: Any) -> Service:
+    current = harness.store.service(service.id)
     assert current is not None
     spec = changed(current.spec, changes)
-    written: Service = desk.ask(UpdateService(current.id, current.version, spec))
+    written: Service = harness.ask(UpdateService(current.id, current.version, spec))
     return written
 
 
@@ -47,17 +49,17 @@ def update(desk: Desk, service: Service, **changes: Any) -> Service:
     ],
 )
 def test_start_first_that_would_deadlock_is_rejected_with_a_hint(service: dict[str, Any]) -> None:
-    desk, created = desk_with(service)
-    before = desk.store.service(created.id)
+    harness, created = desk_with(service)
+    before = harness.store.service(created.id)
     with pytest.raises(FailedPrecondition) as caught:
-        update(desk, created, image="two")
+        update(harness, created, image="two")
     assert str(caught.value) == (
         "update order start-first cannot work: port 8080/tcp is published on the host, "
         "and every node that can take a new task runs an old one"
     )
     assert caught.value.hint is not None
     assert "stop-first" in caught.value.hint
-    assert desk.store.service(created.id) == before
+    assert harness.store.service(created.id) == before
 
 
 @pytest.mark.parametrize(
@@ -76,30 +78,30 @@ def test_start_first_that_would_deadlock_is_rejected_with_a_hint(service: dict[s
 def test_start_first_is_allowed_where_it_can_proceed(
     service: dict[str, Any], nodes: int, on: int, changes: dict[str, Any]
 ) -> None:
-    desk, created = desk_with(service, nodes, on)
-    update(desk, created, **changes)
+    harness, created = desk_with(service, nodes, on)
+    update(harness, created, **changes)
 
 
 @pytest.mark.parametrize("availability", [Availability.DRAIN, Availability.PAUSE])
 def test_unavailable_node_does_not_count_as_free(availability: Availability) -> None:
-    desk, created = desk_with({"replicas": 2})
-    free = desk.node("n3")
-    desk.put(replace(free, spec=replace(free.spec, availability=availability)))
+    harness, created = desk_with({"replicas": 2})
+    free = harness.node("n3")
+    harness.put(replace(free, spec=replace(free.spec, availability=availability)))
     with pytest.raises(FailedPrecondition):
-        update(desk, created, image="two")
+        update(harness, created, image="two")
 
 
 def test_rollback_order_is_checked_too() -> None:
-    desk, created = desk_with(
+    harness, created = desk_with(
         {"replicas": 2, "update_order": "stop-first", "rollback_order": "start-first"}
     )
     with pytest.raises(FailedPrecondition, match="rollback order start-first cannot work"):
-        update(desk, created, image="two", failure_action="rollback")
-    update(desk, created, image="two")
-    current = desk.store.service(created.id)
+        update(harness, created, image="two", failure_action="rollback")
+    update(harness, created, image="two")
+    current = harness.store.service(created.id)
     assert current is not None
     with pytest.raises(FailedPrecondition, match="rollback order start-first cannot work"):
-        desk.ask(UpdateService(current.id, current.version, None, True))
+        harness.ask(UpdateService(current.id, current.version, None, True))
 
 
 @pytest.mark.parametrize(

@@ -21,14 +21,14 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateNode
-from unit.node import stepped_cluster as bench_module
-from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Bench
+from unit.node import stepped_cluster
+from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, SteppedCluster
 
 SPEC = service_spec("web", image="host", stop_signal="SIGINT")
 
 
 class Versions:
-    """Which stations run the version before: those that say so of themselves."""
+    """Tracks the hosts that report the previous version."""
 
     def __init__(self) -> None:
         self.old: set[str] = set()
@@ -38,14 +38,14 @@ class Versions:
         return attrs.evolve(plain_description(name), engine_labels=labels)
 
 
-plain_description = bench_module.description
+plain_description = stepped_cluster.description
 
 
 @pytest.fixture
 def versions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Versions]:
     """A world in which ``stop_signal`` came with this version."""
     made = Versions()
-    monkeypatch.setattr(bench_module, "description", made.describe)
+    monkeypatch.setattr(stepped_cluster, "description", made.describe)
     monkeypatch.setattr(
         formats, "_since", lambda field: FORMAT if field.name == "stop_signal" else 1
     )
@@ -56,8 +56,8 @@ def versions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Versions]:
         cached.cache_clear()
 
 
-def signals(bench: Bench) -> set[str]:
-    tasks: list[Task] = [task for one in bench.managers() for task in one.store.all("task")]
+def signals(cluster: SteppedCluster) -> set[str]:
+    tasks: list[Task] = [task for one in cluster.managers() for task in one.store.all("task")]
     return {task.spec.container.stop_signal for task in tasks if task.spec.container}
 
 
@@ -66,54 +66,54 @@ def test_a_new_field_waits_for_the_last_manager(
 ) -> None:
     versions.old = {"m1", "m2", "m3", "w1"}
     with monkeypatch.context() as patched:
-        patched.setattr(bench_module, "FORMAT", FORMAT - 1)  # of the swarm that m1 makes
-        bench = Bench.formed(3, 1)
+        patched.setattr(stepped_cluster, "FORMAT", FORMAT - 1)  # of the swarm that m1 makes
+        cluster = SteppedCluster.formed(3, 1)
     for name in ("m2", "m3", "m1"):
         for asked in ("m2", "m3"):
             with pytest.raises(FailedPrecondition, match=r"ContainerSpec\.stop_signal"):
-                bench.ask(asked, CreateService(SPEC))
+                cluster.ask(asked, CreateService(SPEC))
         versions.old.remove(name)
-        bench.crash(name)
-        bench.start(name)
-        bench.settle()
-    bench.wait_until(lambda: bench["m1"].store.swarm.format == FORMAT)
-    bench.ask("m2", CreateService(SPEC))
-    bench.settle()
-    assert signals(bench) == {"SIGINT"}
-    bench.check()
+        cluster.crash(name)
+        cluster.start(name)
+        cluster.settle()
+    cluster.wait_until(lambda: cluster["m1"].store.swarm.format == FORMAT)
+    cluster.ask("m2", CreateService(SPEC))
+    cluster.settle()
+    assert signals(cluster) == {"SIGINT"}
+    cluster.check()
 
 
 def test_leader_generated_writes_respect_the_swarm_format(versions: Versions) -> None:
-    bench = Bench.formed(1)
-    store = bench["m1"].store
-    tx = store.begin(store.version + 1, bench.now)
+    cluster = SteppedCluster.formed(1)
+    store = cluster["m1"].store
+    tx = store.begin(store.version + 1, cluster.now)
     tx.update(replace(store.swarm, format=FORMAT - 1), Reason("test"))
     store.install(tx)
-    tx = store.begin(store.version + 1, bench.now)
+    tx = store.begin(store.version + 1, cluster.now)
     service = tx.create(Service("s", SPEC), Reason("test"))
     assert service.spec.task.container.stop_signal == ""
 
 
 def test_an_older_node_may_work_but_not_manage(versions: Versions) -> None:
-    bench = Bench.formed(1)
+    cluster = SteppedCluster.formed(1)
     versions.old = {"x", "w1"}
-    bench.add("x")
-    bench.ask_to_join("x", MANAGER_TOKEN, via="m1")
-    bench.wait_until(lambda: "x" in bench.joins)
-    error = bench.joins["x"].error
+    cluster.add("x")
+    cluster.ask_to_join("x", MANAGER_TOKEN, via="m1")
+    cluster.wait_until(lambda: "x" in cluster.joins)
+    error = cluster.joins["x"].error
     assert isinstance(error, FailedPrecondition)
     assert "an older version of pyswarm" in str(error)
 
-    bench.join("w1", WORKER_TOKEN)
-    bench.settle()
-    node = bench["m1"].store.node(bench["w1"].node.node_id)
+    cluster.join("w1", WORKER_TOKEN)
+    cluster.settle()
+    node = cluster["m1"].store.node(cluster["w1"].node.node_id)
     assert node is not None
     spec = replace(node.spec, desired_role=Role.MANAGER)
     with pytest.raises(FailedPrecondition, match="an older version of pyswarm"):
-        bench.ask("m1", UpdateNode(node.id, node.version, spec))
+        cluster.ask("m1", UpdateNode(node.id, node.version, spec))
 
-    bench.ask("m1", CreateService(replace(SPEC, mode=Global())))
-    bench.settle()
-    assert signals(bench) == {"SIGINT"}
-    (saved,) = bench["w1"].disk.tasks.values()
+    cluster.ask("m1", CreateService(replace(SPEC, mode=Global())))
+    cluster.settle()
+    assert signals(cluster) == {"SIGINT"}
+    (saved,) = cluster["w1"].disk.tasks.values()
     assert saved.task.spec.container.stop_signal == ""

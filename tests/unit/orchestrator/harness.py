@@ -1,8 +1,8 @@
-"""A small world for reconcilers: the real store, virtual time, and agents that do as told.
+"""A harness for reconcilers, with the real store, virtual time and simulated agents.
 
-``World.turn`` runs requests and the reconcilers to a fixed point, as a leader's turn does, and each
-time lets freshly rebuilt twins decide the same turn: they must write the same. ``World.run`` lets
-virtual time pass; agents carry their tasks through their states, a program being a few numbers.
+``turn`` runs a request and then the reconcilers to a fixed point, as a leader does. Freshly rebuilt
+reconcilers (*twins*) decide each turn too, and must write the same changes. ``run`` lets virtual
+time pass, while the agents move their tasks through their states as their ``Program`` describes.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ ROUNDS_MAX = 32
 
 @attrs.define
 class Program:
-    """What an image does: seconds to prepare, start and stop; when it ends, and how."""
+    """The behaviour of an image: the seconds to prepare, start and stop it, and when and how it
+    ends."""
 
     prepare: float = 0.2
     start: float = 0.1
@@ -66,8 +67,8 @@ class Program:
     is_process: bool = False
 
 
-class World:
-    """Nodes n1, n2 …; ``programs`` by image."""
+class ReconcilerHarness:
+    """A swarm with the nodes n1, n2 and so on. ``programs`` has the behaviour of each image."""
 
     def __init__(
         self,
@@ -108,7 +109,7 @@ class World:
                 WHY,
             )
             for number in range(1, nodes + 1):
-                tx.create(a_node(f"n{number}"), WHY)
+                tx.create(make_node(f"n{number}"), WHY)
             if ingress:
                 spec = NetworkSpec(name="ingress", ingress=True)
                 tx.create(Leases.rebuild(tx).allocate(tx, Network(id="ingress", spec=spec)), WHY)
@@ -118,7 +119,7 @@ class World:
     # -- turns
 
     def turn(self, work: Callable[[Transaction], Any] | None = None) -> Any:
-        """One turn, which may be empty; the answer of ``work``."""
+        """Run one turn, which may be empty, and return the result of ``work``."""
         version = self.store.version + 1
         if self.twins:
             twins = [cls.rebuild(self.store, self.now) for cls in self.classes]
@@ -172,13 +173,13 @@ class World:
             self.log.append(f"{stamp} {where} {new.state}/{new.desired_state}")
 
     def rebuild(self) -> None:
-        """A new leader: every reconciler is made anew from the store."""
+        """Rebuild every reconciler from the store, as a new leader does."""
         self._running = [cls.rebuild(self.store, self.now) for cls in self.classes]
 
     # -- time and agents
 
     def run(self, seconds: float) -> None:
-        """Let time pass: agents report, reconcilers wake, all in order of time."""
+        """Let time pass. Agents report and reconcilers wake in order of time."""
         end = self.now + seconds
         self._settle()
         while (at := self._next()) is not None and at <= end:
@@ -213,7 +214,7 @@ class World:
         return min(times, default=None)
 
     def _plan(self) -> None:
-        """What every agent will report next, and when."""
+        """Determine what every agent will report next, and when."""
         for task in self.store.tasks():
             step = self._step(task)
             known = self._agents.get(task.id)
@@ -262,7 +263,7 @@ class World:
         # A twin decides the same turn first, so reports are forgotten by the next plan only.
 
     def report(self, task: Task, state: TaskState, err: str = "") -> None:
-        """The agent says so, now."""
+        """Record an agent's report of this state at once."""
 
         def work(tx: Transaction) -> None:
             current = tx.task(task.id)
@@ -271,7 +272,7 @@ class World:
 
         self.turn(work)
 
-    # -- what people do
+    # -- user requests
 
     def create(self, spec: ServiceSpec, after: tuple[tuple[str, str], ...] = ()) -> str:
         self._made += 1
@@ -319,7 +320,7 @@ class World:
         self.turn(work)
 
     def change(self, service_id: str, **changes: Any) -> None:
-        """Update some fields of the service's spec; ``image`` and ``force`` of its task's."""
+        """Update fields of the service's spec. ``image`` and ``force`` apply to its task spec."""
         spec = self.service(service_id).spec
         task = spec.task
         if "image" in changes:
@@ -380,7 +381,7 @@ class World:
         def work(tx: Transaction) -> None:
             old = tx.node(node_id)
             if old is None:
-                tx.create(a_node(node_id, **changes), WHY)
+                tx.create(make_node(node_id, **changes), WHY)
                 return
             spec = old.spec
             for name in ("availability", "labels"):
@@ -407,7 +408,7 @@ class World:
     def forget_node(self, node_id: str) -> None:
         self.turn(lambda tx: tx.delete("node", node_id, WHY))
 
-    # -- what is there
+    # -- inspection
 
     def service(self, service_id: str) -> Service:
         found = self.store.service(service_id)
@@ -419,7 +420,7 @@ class World:
         return [task for task in every if slot is None or task.slot == slot]
 
     def live(self, service_id: str, state: TaskState = TaskState.RUNNING) -> list[Task]:
-        """The tasks that are in ``state`` and should not end."""
+        """Return the tasks that are in ``state`` and should keep running."""
         return [
             task
             for task in self.tasks(service_id)
@@ -444,7 +445,7 @@ def difference(mine: Any, theirs: Any) -> str:
 
 
 def reported(task: Task, state: TaskState, now: float, message: str = "", err: str = "") -> Task:
-    """The task as the leader records an agent's report."""
+    """Return the task as it is after the leader has recorded an agent's report."""
     running_at = task.running_at
     if state is TaskState.RUNNING and not running_at:
         running_at = now
@@ -459,7 +460,7 @@ def reported(task: Task, state: TaskState, now: float, message: str = "", err: s
     )
 
 
-def a_node(node_id: str, **changes: Any) -> Node:
+def make_node(node_id: str, **changes: Any) -> Node:
     return Node(
         id=node_id,
         spec=NodeSpec(
@@ -471,8 +472,9 @@ def a_node(node_id: str, **changes: Any) -> Node:
     )
 
 
-def a_spec(name: str = "web", image: str = "app:1", **fields: Any) -> ServiceSpec:
-    """A service spec; ``replicas``, ``restart``, ``placement`` and ``ports`` are short forms."""
+def make_spec(name: str = "web", image: str = "app:1", **fields: Any) -> ServiceSpec:
+    """Return a service spec. ``replicas``, ``restart``, ``placement`` and ``ports`` are
+    shortcuts."""
     task = TaskSpec(container=ContainerSpec(image=image))
     for field in ("restart", "placement", "networks"):
         if field in fields:
@@ -488,12 +490,12 @@ __all__ = [
     "Global",
     "GlobalJob",
     "Program",
+    "ReconcilerHarness",
     "Replicated",
     "ReplicatedJob",
     "RestartPolicy",
-    "World",
-    "a_node",
-    "a_spec",
+    "make_node",
+    "make_spec",
     "net",
     "reported",
 ]

@@ -6,24 +6,24 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.specs import Global, Placement
 from pyswarm.scheduler import parse_plan
 
-from .harness import World, a_spec
+from .harness import ReconcilerHarness, make_spec
 
 
 def on(*constraints: str) -> Placement:
     return Placement(constraints=constraints)
 
 
-def nodes_of(world: World, service_id: str) -> list[str]:
+def nodes_of(world: ReconcilerHarness, service_id: str) -> list[str]:
     return sorted(task.node_id for task in world.live(service_id))
 
 
 def test_affinity_places_tasks_only_beside_the_other_service() -> None:
-    world = World(3)
-    web = world.create(a_spec("web", replicas=2, placement=on("services==cache")))
+    world = ReconcilerHarness(3)
+    web = world.create(make_spec("web", replicas=2, placement=on("services==cache")))
     world.run(2)
     (first, _) = world.tasks(web)
     assert first.err == "no suitable node (scheduling constraints not satisfied on 3 nodes)"
-    cache = world.create(a_spec("cache"))
+    cache = world.create(make_spec("cache"))
     world.run(5)
     assert nodes_of(world, web) == nodes_of(world, cache) * 2
     world.remove(cache)  # those that run stay
@@ -32,26 +32,26 @@ def test_affinity_places_tasks_only_beside_the_other_service() -> None:
 
 
 def test_anti_affinity_applies_whichever_service_starts_first() -> None:
-    world = World(2)
-    web = world.create(a_spec("web", placement=on("services!=db")))
+    world = ReconcilerHarness(2)
+    web = world.create(make_spec("web", placement=on("services!=db")))
     world.run(5)
-    db = world.create(a_spec("db", replicas=3))
+    db = world.create(make_spec("db", replicas=3))
     world.run(5)
     assert set(nodes_of(world, db)).isdisjoint(nodes_of(world, web))
     world.change(db, replicas=0)
     world.change(web, replicas=4)
     world.run(5)
     assert len(nodes_of(world, web)) == 4
-    other = world.create(a_spec("db-2"))
+    other = world.create(make_spec("db-2"))
     world.run(5)
     assert len(nodes_of(world, other)) == 1  # another name
 
 
 def test_a_new_exclusion_replaces_the_tasks() -> None:
     """The scheduler reads it in the tasks, so they must all have it."""
-    world = World(2)
-    web = world.create(a_spec("web", replicas=2))
-    db = world.create(a_spec("db"))
+    world = ReconcilerHarness(2)
+    web = world.create(make_spec("web", replicas=2))
+    db = world.create(make_spec("db"))
     world.run(5)
     world.change(web, placement=on("services != db"))
     world.run(60)
@@ -60,11 +60,11 @@ def test_a_new_exclusion_replaces_the_tasks() -> None:
 
 
 def test_a_global_service_follows_another_one() -> None:
-    world = World(3)
-    agent = world.create(a_spec("agent", mode=Global(), placement=on("services==cache")))
+    world = ReconcilerHarness(3)
+    agent = world.create(make_spec("agent", mode=Global(), placement=on("services==cache")))
     world.run(2)
     assert world.tasks(agent) == []
-    cache = world.create(a_spec("cache", replicas=2))
+    cache = world.create(make_spec("cache", replicas=2))
     world.run(5)
     assert nodes_of(world, agent) == nodes_of(world, cache)
     world.change(cache, replicas=3)
@@ -73,11 +73,11 @@ def test_a_global_service_follows_another_one() -> None:
 
 
 def test_affinity_accepts_short_names_within_a_stack() -> None:
-    world = World(3)
+    world = ReconcilerHarness(3)
     labels = {NAMESPACE: "shop"}
-    cache = world.create(a_spec("shop_cache", labels=labels))
-    web = world.create(a_spec("shop_web", labels=labels, placement=on("services==cache")))
-    stranger = world.create(a_spec("web", placement=on("services==cache")))
+    cache = world.create(make_spec("shop_cache", labels=labels))
+    web = world.create(make_spec("shop_web", labels=labels, placement=on("services==cache")))
+    stranger = world.create(make_spec("web", placement=on("services==cache")))
     world.run(5)
     assert nodes_of(world, web) == nodes_of(world, cache)
     assert nodes_of(world, stranger) == []

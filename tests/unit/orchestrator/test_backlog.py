@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from orchestrator.harness import World, a_spec
+from orchestrator.harness import ReconcilerHarness, make_spec
 from pyswarm.machine import Reason
 from pyswarm.model import Global, JobStatus, Replicated, ReplicatedJob, Service
 from pyswarm.model.policies import PRIORITY
@@ -68,14 +68,14 @@ def test_popping_a_few_items_does_not_sort_the_rest() -> None:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("mode", [Replicated(30), ReplicatedJob(30, 30), Global()])
 def test_services_create_tasks_by_priority_and_name_when_turns_are_full(mode, seed):
-    world = World(nodes=30, changes_max=40, twins=seed == 0, ingress=False)
+    world = ReconcilerHarness(nodes=30, changes_max=40, twins=seed == 0, ingress=False)
     names = ["urgent", "a", "b", "c"]
 
     def create_all(tx):
         for name, id in zip(names, Random(seed).sample("wxyz", 4), strict=True):
             labels = {PRIORITY: "1"} if name == "urgent" else {}
             job = JobStatus() if isinstance(mode, ReplicatedJob) else None
-            spec = a_spec(name, mode=mode, labels=labels)
+            spec = make_spec(name, mode=mode, labels=labels)
             tx.create(Service(id, spec, spec_version=1, job_status=job), Reason("test"))
 
     world.turn(create_all)

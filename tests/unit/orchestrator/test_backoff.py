@@ -11,12 +11,12 @@ from pyswarm.model.states import RestartCondition, TaskState
 from pyswarm.node.explain import explain_task
 from pyswarm.orchestrator.event_messages import describe_change
 
-from .harness import Program, World, a_spec
+from .harness import Program, ReconcilerHarness, make_spec
 
 CRASH = Program(prepare=0.0, start=0.0, ends_after=1.0, exit_code=1)
 
 
-def pauses(world: World) -> list[int]:
+def pauses(world: ReconcilerHarness) -> list[int]:
     """The seconds between the end of a task and the start of the next one."""
     ends = [float(line.split()[0]) for line in world.log if "failed/" in line]
     starts = [float(line.split()[0]) for line in world.log if line.endswith(" running/running")]
@@ -24,9 +24,9 @@ def pauses(world: World) -> list[int]:
 
 
 def test_restart_delay_grows_across_leader_changes() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = CRASH
-    world.create(a_spec())
+    world.create(make_spec())
     for _ in range(60):
         world.run(25)
         world.rebuild()
@@ -36,26 +36,26 @@ def test_restart_delay_grows_across_leader_changes() -> None:
 
 
 def test_explicit_restart_delay_does_not_grow() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = CRASH
-    world.create(a_spec(restart=RestartPolicy(delay=2.0)))
+    world.create(make_spec(restart=RestartPolicy(delay=2.0)))
     world.run(30)
     assert set(pauses(world)) == {2}
 
 
 def test_successful_exit_causes_no_back_off() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(prepare=0.0, start=0.0, ends_after=1.0)
-    world.create(a_spec(restart=RestartPolicy(RestartCondition.ANY)))
+    world.create(make_spec(restart=RestartPolicy(RestartCondition.ANY)))
     world.run(61)
     starts = [line for line in world.log if line.endswith(" running/running")]
     assert len(starts) == 11  # every 6 s
 
 
 def test_stable_task_or_new_spec_resets_the_back_off() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = CRASH
-    service_id = world.create(a_spec())
+    service_id = world.create(make_spec())
     world.run(60)
     assert world.tasks(service_id)[-1].failed_before > 3
     world.change(service_id, image="app:2")
@@ -71,9 +71,9 @@ def test_stable_task_or_new_spec_resets_the_back_off() -> None:
 
 
 def test_back_off_is_shown_in_notes_and_explanations() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = CRASH
-    service_id = world.create(a_spec())
+    service_id = world.create(make_spec())
     while world.tasks(service_id)[-1].failed_before < 7:
         world.run(1)
     task = world.tasks(service_id)[-1]

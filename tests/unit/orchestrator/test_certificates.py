@@ -13,7 +13,7 @@ from pyswarm.model.replace import replace
 from pyswarm.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Certificates
 from pyswarm.store import Transaction
 
-from .harness import WHY, World
+from .harness import WHY, ReconcilerHarness
 
 OLD = RootCAState(
     cert=b"old root",
@@ -37,7 +37,7 @@ def successor(name: str) -> RootRotation:
     )
 
 
-class Rotating(World):
+class Rotating(ReconcilerHarness):
     """Nodes that report a certificate of the old root, and renew when told."""
 
     def __init__(self, nodes: int = 3) -> None:

@@ -6,19 +6,19 @@ import pytest
 
 from pyswarm.model.specs import ContainerSpec, Healthcheck, ReplicatedJob, ServiceSpec, TaskSpec
 from pyswarm.model.states import TaskState
-from unit.orchestrator.harness import Program, World, a_spec
+from unit.orchestrator.harness import Program, ReconcilerHarness, make_spec
 
 SLOW = Program(prepare=5.0)
 
 
-def two(world: World) -> tuple[str, str]:
+def two(world: ReconcilerHarness) -> tuple[str, str]:
     world.programs["app:slow"] = SLOW
-    db = world.create(a_spec("db", "app:slow"))
-    return db, world.create(a_spec("web", replicas=2), after=((db, "started"),))
+    db = world.create(make_spec("db", "app:slow"))
+    return db, world.create(make_spec("web", replicas=2), after=((db, "started"),))
 
 
 def test_tasks_are_prepared_and_start_once_the_other_runs() -> None:
-    world = World()
+    world = ReconcilerHarness()
     db, web = two(world)
     world.run(4)
     assert [task.state for task in world.tasks(web)] == [TaskState.READY] * 2
@@ -33,7 +33,7 @@ def test_tasks_are_prepared_and_start_once_the_other_runs() -> None:
 
 
 def test_a_new_leader_and_an_update_keep_the_order() -> None:
-    world = World()
+    world = ReconcilerHarness()
     _, web = two(world)
     world.run(1)
     world.rebuild()
@@ -46,10 +46,10 @@ def test_a_new_leader_and_an_update_keep_the_order() -> None:
 
 
 def test_a_job_is_waited_for_until_it_is_completed() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:slow"] = Program(ends_after=5.0)
-    job = world.create(a_spec("job", "app:slow", mode=ReplicatedJob(1, 2)))
-    web = world.create(a_spec("web"), after=((job, "completed"),))
+    job = world.create(make_spec("job", "app:slow", mode=ReplicatedJob(1, 2)))
+    web = world.create(make_spec("web"), after=((job, "completed"),))
     world.run(9)
     assert world.live(web) == []
     world.run(4)
@@ -58,7 +58,7 @@ def test_a_job_is_waited_for_until_it_is_completed() -> None:
 
 @pytest.mark.parametrize("change", ["removed", "scaled to nothing"])
 def test_dependency_that_can_never_be_met_is_not_awaited(change: str) -> None:
-    world = World()
+    world = ReconcilerHarness()
     db, web = two(world)
     if change == "removed":
         world.remove(db)
@@ -70,11 +70,11 @@ def test_dependency_that_can_never_be_met_is_not_awaited(change: str) -> None:
 
 @pytest.mark.parametrize(("condition", "starts"), [("started", 2), ("healthy", 0)])
 def test_a_task_that_is_starting_is_not_healthy_yet(condition: str, starts: int) -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:slow"] = Program(start=30.0)
     container = ContainerSpec("app:slow", healthcheck=Healthcheck(("CMD", "true")))
     db = world.create(ServiceSpec("db", TaskSpec(container=container)))
-    web = world.create(a_spec("web", replicas=2), after=((db, condition),))
+    web = world.create(make_spec("web", replicas=2), after=((db, condition),))
     world.run(2)
     world.report(world.tasks(db)[0], TaskState.STARTING)
     world.run(2)

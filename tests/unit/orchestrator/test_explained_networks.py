@@ -8,15 +8,15 @@ from pyswarm.model.specs import NetworkAttachmentConfig
 from pyswarm.node.explain import explain_service, explain_task
 from pyswarm.store import Change, Store
 
-from .harness import WHY, World, a_spec
+from .harness import WHY, ReconcilerHarness, make_spec
 
 
 def test_explanation_names_missing_network_support() -> None:
-    world = World(0)
+    world = ReconcilerHarness(0)
     world.node("n1", engine={NO_OVERLAY_LABEL: "it needs root"})
     back = (NetworkAttachmentConfig(world.network("back").id),)
     for name, networks in (("on", back), ("off", ())):
-        id = world.create(a_spec(name, networks=networks, replicas=1))
+        id = world.create(make_spec(name, networks=networks, replicas=1))
         world.run(5)
         [task] = world.live(id)
         told = "its node has no overlay networking: it needs root"
@@ -27,9 +27,9 @@ def test_explanation_names_missing_network_support() -> None:
 
 
 def running_on_a_network():
-    world = World(1)
+    world = ReconcilerHarness(1)
     back = (NetworkAttachmentConfig(world.network("back").id),)
-    id = world.create(a_spec(networks=back, replicas=1))
+    id = world.create(make_spec(networks=back, replicas=1))
     world.run(5)
     return world, world.live(id)[0]
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from pyswarm.model.specs import Global, Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 
-from .harness import Program, World, a_spec
+from .harness import Program, ReconcilerHarness, make_spec
 
 
-def nodes_of(world: World, service_id: str) -> list[str]:
+def nodes_of(world: ReconcilerHarness, service_id: str) -> list[str]:
     return sorted(task.node_id for task in world.live(service_id))
 
 
 def test_a_task_on_every_node_and_on_new_ones() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(mode=Global()))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(mode=Global()))
     world.run(2)
     world.node("n3")
     world.run(2)
@@ -23,8 +23,8 @@ def test_a_task_on_every_node_and_on_new_ones() -> None:
 
 
 def test_global_tasks_follow_nodes_that_drain_fail_and_return() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(mode=Global()))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(mode=Global()))
     world.run(2)
     world.node("n1", availability=Availability.DRAIN)
     world.node("n2", state=NodeState.DOWN)
@@ -37,8 +37,8 @@ def test_global_tasks_follow_nodes_that_drain_fail_and_return() -> None:
 
 
 def test_constraints_follow_labels() -> None:
-    world = World(2)
-    spec = a_spec(mode=Global(), placement=Placement(constraints=("node.labels.disk==ssd",)))
+    world = ReconcilerHarness(2)
+    spec = make_spec(mode=Global(), placement=Placement(constraints=("node.labels.disk==ssd",)))
     service_id = world.create(spec)
     world.run(2)
     assert world.tasks(service_id) == []
@@ -51,9 +51,9 @@ def test_constraints_follow_labels() -> None:
 
 
 def test_failed_task_is_restarted_on_its_node_but_not_while_paused() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program()
-    service_id = world.create(a_spec(mode=Global(), restart=RestartPolicy(delay=1.0)))
+    service_id = world.create(make_spec(mode=Global(), restart=RestartPolicy(delay=1.0)))
     world.run(2)
     for task in world.live(service_id):
         world.report(task, TaskState.FAILED)
@@ -70,10 +70,10 @@ def test_failed_task_is_restarted_on_its_node_but_not_while_paused() -> None:
 
 
 def test_a_finished_task_keeps_its_place() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(ends_after=1.0)
     policy = RestartPolicy(condition=RestartCondition.NONE)
-    service_id = world.create(a_spec(mode=Global(), restart=policy))
+    service_id = world.create(make_spec(mode=Global(), restart=policy))
     world.run(10)
     world.node("n1", labels={"touched": "yes"})
     world.rebuild()
@@ -82,16 +82,16 @@ def test_a_finished_task_keeps_its_place() -> None:
 
 
 def test_removed_node_takes_its_global_tasks_along() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(mode=Global()))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(mode=Global()))
     world.run(2)
     world.forget_node("n2")
     assert [task.node_id for task in world.tasks(service_id)] == ["n1"]
 
 
 def test_paused_node_is_brought_up_to_date_when_it_comes_back() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(mode=Global()))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(mode=Global()))
     world.run(2)
     world.node("n2", availability=Availability.PAUSE)
     world.change(service_id, image="app:2")
@@ -106,8 +106,8 @@ def test_paused_node_is_brought_up_to_date_when_it_comes_back() -> None:
 
 
 def test_changed_constraints_move_no_task_that_still_fits() -> None:
-    world = World(3)
-    spec = a_spec(mode=Global(), placement=Placement(constraints=("node.id!=n3",)))
+    world = ReconcilerHarness(3)
+    spec = make_spec(mode=Global(), placement=Placement(constraints=("node.id!=n3",)))
     service_id = world.create(spec)
     world.run(2)
     before = {task.node_id: task.id for task in world.live(service_id)}
@@ -121,12 +121,12 @@ def test_changed_constraints_move_no_task_that_still_fits() -> None:
 
 
 def test_exhausted_task_of_an_older_spec_is_replaced_when_its_node_fits_again() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(ends_after=0.5, exit_code=1)
     policy = RestartPolicy(delay=0.5, max_attempts=1)
     ssd = Placement(constraints=("node.labels.disk==ssd",))
     world.node("n1", labels={"disk": "ssd"})
-    service_id = world.create(a_spec(mode=Global(), restart=policy, placement=ssd))
+    service_id = world.create(make_spec(mode=Global(), restart=policy, placement=ssd))
     world.run(10)
     assert [str(task.state) for task in world.tasks(service_id)] == ["failed"] * 2
     world.node("n1", labels={})

@@ -12,17 +12,17 @@ from pyswarm.orchestrator.jobs import Jobs
 from pyswarm.orchestrator.restart import Restarts
 from pyswarm.store import Transaction
 
-from .harness import GlobalJob, Program, ReplicatedJob, World, a_spec
+from .harness import GlobalJob, Program, ReconcilerHarness, ReplicatedJob, make_spec
 
 DONE = Program(ends_after=1.0)
 
 
-def job(world: World, mode: object, **fields: object) -> str:
+def job(world: ReconcilerHarness, mode: object, **fields: object) -> str:
     world.programs.setdefault("app:1", DONE)
-    return world.create(a_spec("job", mode=mode, **fields))
+    return world.create(make_spec("job", mode=mode, **fields))
 
 
-def completed(world: World, service_id: str, iteration: int = 0) -> list[int]:
+def completed(world: ReconcilerHarness, service_id: str, iteration: int = 0) -> list[int]:
     return sorted(
         task.slot
         for task in world.tasks(service_id)
@@ -31,7 +31,7 @@ def completed(world: World, service_id: str, iteration: int = 0) -> list[int]:
 
 
 def test_job_reaches_its_completions_within_the_concurrency_limit() -> None:
-    world = World()
+    world = ReconcilerHarness()
     service_id = job(world, ReplicatedJob(max_concurrent=2, total_completions=5))
     most = 0
     for _ in range(60):
@@ -46,14 +46,14 @@ def test_job_reaches_its_completions_within_the_concurrency_limit() -> None:
 
 
 def test_total_defaults_to_the_concurrency() -> None:
-    world = World()
+    world = ReconcilerHarness()
     service_id = job(world, ReplicatedJob(max_concurrent=3))
     world.run(5)
     assert completed(world, service_id) == [0, 1, 2]
 
 
 def test_failed_job_tasks_are_restarted_in_their_slot() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     service_id = job(world, ReplicatedJob(2, 2), restart=RestartPolicy(delay=1.0))
     world.run(4.0)
@@ -63,7 +63,7 @@ def test_failed_job_tasks_are_restarted_in_their_slot() -> None:
 
 
 def test_failed_job_task_is_not_retried_with_restart_none() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     policy = RestartPolicy(condition=RestartCondition.NONE)
     service_id = job(world, ReplicatedJob(1, 3), restart=policy)
@@ -72,7 +72,7 @@ def test_failed_job_task_is_not_retried_with_restart_none() -> None:
 
 
 def test_every_update_is_a_new_run() -> None:
-    world = World()
+    world = ReconcilerHarness()
     service_id = job(world, ReplicatedJob(2, 2))
     world.run(5)
     world.change(service_id, force=True)
@@ -88,7 +88,7 @@ def test_every_update_is_a_new_run() -> None:
 
 
 def test_node_lost_moves_a_replicated_jobs_task() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(ends_after=30.0)
     service_id = job(world, ReplicatedJob(2, 2))
     world.run(2)
@@ -98,7 +98,7 @@ def test_node_lost_moves_a_replicated_jobs_task() -> None:
 
 
 def test_removed_job_takes_its_finished_tasks_along() -> None:
-    world = World()
+    world = ReconcilerHarness()
     service_id = job(world, ReplicatedJob(2, 2))
     world.run(5)
     world.remove(service_id)
@@ -106,7 +106,7 @@ def test_removed_job_takes_its_finished_tasks_along() -> None:
 
 
 def test_global_job_runs_once_on_every_fit_node() -> None:
-    world = World(3)
+    world = ReconcilerHarness(3)
     world.node("n3", availability=Availability.DRAIN)
     service_id = job(world, GlobalJob(), placement=Placement(constraints=("node.id!=n2",)))
     world.run(5)
@@ -122,7 +122,7 @@ def test_global_job_runs_once_on_every_fit_node() -> None:
 
 
 def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(ends_after=30.0)
     service_id = job(world, GlobalJob())
     world.run(2)
@@ -135,7 +135,7 @@ def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
 
 
 def test_job_larger_than_one_turn_completes() -> None:
-    world = World(changes_max=30)
+    world = ReconcilerHarness(changes_max=30)
     service_id = job(world, ReplicatedJob(40, 40))
     world.run(10)
     assert completed(world, service_id) == list(range(40))
@@ -143,7 +143,7 @@ def test_job_larger_than_one_turn_completes() -> None:
 
 def test_finished_task_causes_only_its_own_slot_to_be_read(monkeypatch: MonkeyPatch) -> None:
     """However many completions a job wants, its tasks are read as a whole once."""
-    world = World(6, twins=False)
+    world = ReconcilerHarness(6, twins=False)
     world.programs["app:1"] = DONE
     looked: list[int] = []
     whole = Transaction.tasks_of_service
@@ -163,7 +163,7 @@ def test_finished_task_causes_only_its_own_slot_to_be_read(monkeypatch: MonkeyPa
 
 
 def test_global_job_that_failed_while_its_node_was_paused_is_tried_again() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(ends_after=3.0, exit_code=1)
     service_id = job(world, GlobalJob())
     world.run(2)
@@ -177,7 +177,7 @@ def test_global_job_that_failed_while_its_node_was_paused_is_tried_again() -> No
 
 
 def test_global_job_is_not_retried_when_its_policy_forbids_it() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     policy = RestartPolicy(delay=1.0, max_attempts=2)
     service_id = job(world, GlobalJob(), restart=policy)
@@ -190,9 +190,9 @@ def test_global_job_is_not_retried_when_its_policy_forbids_it() -> None:
 
 def test_the_only_slot_of_a_job_leaves_a_node_on_which_it_fails() -> None:
     """Slot 0 is a slot like any other, though a global service's tasks have it too."""
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
-    world.create(a_spec("busy", image="x", replicas=9, placement=Placement(("node.id==n2",))))
+    world.create(make_spec("busy", image="x", replicas=9, placement=Placement(("node.id==n2",))))
     service_id = job(world, ReplicatedJob(1, 1), restart=RestartPolicy(delay=1.0))
     world.run(15)
     assert "n2" in {task.node_id for task in world.tasks(service_id)}
@@ -200,14 +200,14 @@ def test_the_only_slot_of_a_job_leaves_a_node_on_which_it_fails() -> None:
 
 def test_attempts_of_a_job_are_counted_by_slot_and_within_their_window() -> None:
     """With a window, restarts long ago count no more, so a slow crash loop has no end."""
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
     policy = RestartPolicy(delay=1.0, max_attempts=2)
     service_id = job(world, ReplicatedJob(2, 2), restart=policy)
     world.run(60)
     tried = sorted((task.slot, str(task.state)) for task in world.tasks(service_id))
     assert tried == [(0, "failed")] * 3 + [(1, "failed")] * 3
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=4.0, exit_code=1)
     policy = RestartPolicy(delay=1.0, max_attempts=2, window=3.0)
     service_id = job(world, ReplicatedJob(1, 1), restart=policy)
@@ -219,7 +219,7 @@ def test_attempts_of_a_job_are_counted_by_slot_and_within_their_window() -> None
 
 
 def test_a_new_leader_skips_a_finished_job_until_it_loses_a_completion() -> None:
-    world = World()
+    world = ReconcilerHarness()
     service_id = job(world, ReplicatedJob(2, 2))
     world.run(5)
     for reconciler in (Jobs, Restarts):

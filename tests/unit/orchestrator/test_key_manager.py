@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from pyswarm.orchestrator.key_manager import INTERVAL_S, KeyManager
-from unit.orchestrator.harness import WHY, World
+from unit.orchestrator.harness import WHY, ReconcilerHarness
 
 
 def test_the_secret_is_replaced_while_there_are_encrypted_networks() -> None:
-    world = World(reconcilers=[KeyManager], ingress=False)
+    world = ReconcilerHarness(reconcilers=[KeyManager], ingress=False)
     world.network("plain")
     world.run(3 * INTERVAL_S)
     assert world.store.swarm.network_key_clock == 0

@@ -12,12 +12,12 @@ from pyswarm.model.replace import replace
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder
 
-from .harness import WHY, Program, World, a_spec
+from .harness import WHY, Program, ReconcilerHarness, make_spec
 
 START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
 
 
-def least_running(world: World, service_id: str, seconds: int) -> int:
+def least_running(world: ReconcilerHarness, service_id: str, seconds: int) -> int:
     """The fewest tasks that ran at once in this time, with a new leader every two seconds."""
     least = len(world.live(service_id))
     for step in range(10 * seconds):
@@ -28,14 +28,14 @@ def least_running(world: World, service_id: str, seconds: int) -> int:
     return least
 
 
-def nodes_of(world: World, service_id: str) -> list[str]:
+def nodes_of(world: ReconcilerHarness, service_id: str) -> list[str]:
     return sorted(task.node_id for task in world.live(service_id))
 
 
 def test_a_drain_leaves_no_gap_where_updates_start_first() -> None:
-    world = World(3)
-    steady = world.create(a_spec(replicas=3, update=START_FIRST))
-    other = world.create(a_spec("other", replicas=3))
+    world = ReconcilerHarness(3)
+    steady = world.create(make_spec(replicas=3, update=START_FIRST))
+    other = world.create(make_spec("other", replicas=3))
     world.run(5)
     world.node("n1", availability=Availability.DRAIN)
     assert least_running(world, steady, 5) == 3
@@ -46,13 +46,13 @@ def test_a_drain_leaves_no_gap_where_updates_start_first() -> None:
 
 
 def test_drain_order_label_selects_start_first_or_stop_first() -> None:
-    world = World(2)
-    first = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness(2)
+    first = world.create(make_spec(replicas=2))
     world.run(5)
     world.node("n1", availability=Availability.DRAIN, labels={DRAIN_ORDER: "start-first"})
     assert least_running(world, first, 10) == 2
     assert nodes_of(world, first) == ["n2", "n2"]
-    second = world.create(a_spec("second", update=START_FIRST))
+    second = world.create(make_spec("second", update=START_FIRST))
     world.run(5)
     world.node("n1", availability=Availability.ACTIVE, labels={})
     world.node("n2", availability=Availability.DRAIN, labels={DRAIN_ORDER: "stop-first"})
@@ -61,8 +61,8 @@ def test_drain_order_label_selects_start_first_or_stop_first() -> None:
 
 
 def test_without_a_place_the_task_stays_until_there_is_one() -> None:
-    world = World(1)
-    service_id = world.create(a_spec(update=START_FIRST))
+    world = ReconcilerHarness(1)
+    service_id = world.create(make_spec(update=START_FIRST))
     world.run(5)
     world.node("n1", availability=Availability.DRAIN)
     world.run(100)
@@ -73,8 +73,8 @@ def test_without_a_place_the_task_stays_until_there_is_one() -> None:
 
 
 def test_a_successor_that_fails_is_tried_again_later() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(update=START_FIRST, placement=Placement()))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(update=START_FIRST, placement=Placement()))
     world.run(5)
     (old,) = world.live(service_id)
     world.programs["app:1"] = Program(prepare=0.1, rejected=True)
@@ -89,9 +89,9 @@ def test_a_successor_that_fails_is_tried_again_later() -> None:
 
 
 def test_drained_node_failing_during_a_move_leaves_one_successor() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(start=3.0)
-    service_id = world.create(a_spec(update=START_FIRST))
+    service_id = world.create(make_spec(update=START_FIRST))
     world.run(5)
     (old,) = world.live(service_id)
     world.node(old.node_id, availability=Availability.DRAIN)
@@ -105,9 +105,9 @@ def test_drained_node_failing_during_a_move_leaves_one_successor() -> None:
 @pytest.mark.parametrize("comes_up", [True, False])
 def test_drain_during_an_update_reuses_the_updates_task(comes_up: bool) -> None:
     """The update's task is its successor; only if that fails, it needs another one."""
-    world = World(3)
+    world = ReconcilerHarness(3)
     policy = RestartPolicy(RestartCondition.NONE)
-    service_id = world.create(a_spec(update=START_FIRST, restart=policy))
+    service_id = world.create(make_spec(update=START_FIRST, restart=policy))
     world.run(5)
     (old,) = world.live(service_id)
     world.programs["app:2"] = Program(prepare=2.0, rejected=not comes_up)
@@ -125,7 +125,7 @@ def test_drain_during_an_update_reuses_the_updates_task(comes_up: bool) -> None:
 # -- a rebalance
 
 
-def mark(world: World, places: dict[str, str]) -> None:
+def mark(world: ReconcilerHarness, places: dict[str, str]) -> None:
     """What the request does: tasks by id, with the node that each is to move to."""
 
     def work(tx: Any) -> None:
@@ -136,9 +136,9 @@ def mark(world: World, places: dict[str, str]) -> None:
 
 
 def test_marked_tasks_move_in_the_steps_of_an_update() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(start=1.0)
-    service_id = world.create(a_spec(replicas=4, update=UpdateConfig(parallelism=2)))
+    service_id = world.create(make_spec(replicas=4, update=UpdateConfig(parallelism=2)))
     world.run(5)
     world.node("n2")
     mark(world, {task.id: "n2" for task in world.live(service_id)[:3]})
@@ -157,9 +157,9 @@ def test_marked_tasks_move_in_the_steps_of_an_update() -> None:
 
 
 def test_a_rebalance_stops_at_the_first_failure() -> None:
-    world = World(1)
-    first = world.create(a_spec(replicas=3))
-    second = world.create(a_spec("second", replicas=2))
+    world = ReconcilerHarness(1)
+    first = world.create(make_spec(replicas=3))
+    second = world.create(make_spec("second", replicas=2))
     world.run(5)
     world.node("n2")
     before = world.live(first)
@@ -175,8 +175,8 @@ def test_a_rebalance_stops_at_the_first_failure() -> None:
 
 
 def test_rebalance_without_capacity_is_abandoned() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=2, placement=Placement(max_replicas=1)))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=2, placement=Placement(max_replicas=1)))
     world.run(5)
     one, other = world.live(service_id)
     mark(world, {one.id: other.node_id})
@@ -186,9 +186,9 @@ def test_rebalance_without_capacity_is_abandoned() -> None:
 
 
 def test_losing_a_node_ends_the_rebalance() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = Program(prepare=5.0)
-    service_id = world.create(a_spec(replicas=2))
+    service_id = world.create(make_spec(replicas=2))
     world.run(10)
     world.node("n2")
     mark(world, {task.id: "n2" for task in world.live(service_id)})
@@ -200,8 +200,8 @@ def test_losing_a_node_ends_the_rebalance() -> None:
 
 
 def test_moved_task_keeps_its_approved_spec() -> None:
-    world = World(1)
-    service_id = world.create(a_spec(replicas=3, labels={PAUSE_AFTER: "1"}))
+    world = ReconcilerHarness(1)
+    service_id = world.create(make_spec(replicas=3, labels={PAUSE_AFTER: "1"}))
     world.run(5)
     world.change(service_id, image="app:2")
     world.run(60)

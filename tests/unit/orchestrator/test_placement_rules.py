@@ -7,12 +7,12 @@ from collections import Counter
 from pyswarm.model.specs import Global, Placement, Preference, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, TaskState
 
-from .harness import World, a_spec
+from .harness import ReconcilerHarness, make_spec
 
 RACK = Placement(preferences=(Preference("node.labels.rack"),))
 
 
-def on(world: World, service_id: str) -> dict[str, int]:
+def on(world: ReconcilerHarness, service_id: str) -> dict[str, int]:
     """Running tasks by node, nodes without any left out."""
     return dict(sorted(Counter(task.node_id for task in world.live(service_id)).items()))
 
@@ -23,12 +23,12 @@ def test_spread_treats_unlabelled_nodes_as_one_extra_group() -> None:
     node that doesn't already have the service if there is one, regardless of whether that node has
     the rack label or not"."""
     for labelled, others in ((3, 2), (1, 1), (4, 1), (3, 0)):
-        world = World(0)
+        world = ReconcilerHarness(0)
         for number in range(1, labelled + 1):
             world.node(f"n{number}", labels={"rack": str(number)})
         for number in range(1, others + 1):
             world.node(f"other{number}")
-        service_id = world.create(a_spec(replicas=labelled + 1, placement=RACK))
+        service_id = world.create(make_spec(replicas=labelled + 1, placement=RACK))
         world.run(2)
         placed = on(world, service_id)
         if others:
@@ -40,17 +40,17 @@ def test_spread_treats_unlabelled_nodes_as_one_extra_group() -> None:
 
 def test_nodes_without_the_label_are_one_group_with_an_equal_share() -> None:
     """Guide, "Missing or null labels"."""
-    world = World(0)
+    world = ReconcilerHarness(0)
     for name, labels in {"a": {"rack": "1"}, "b": {}, "c": {"rack": ""}, "d": {}}.items():
         world.node(name, labels=labels)
-    service_id = world.create(a_spec(replicas=6, placement=RACK))
+    service_id = world.create(make_spec(replicas=6, placement=RACK))
     world.run(2)
     assert on(world, service_id) == {"a": 3, "b": 1, "c": 1, "d": 1}
 
 
 def test_a_drained_node_is_emptied_and_gets_nothing_back() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(replicas=6))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(replicas=6))
     world.run(2)
     world.node("n2", availability=Availability.DRAIN)
     world.run(20)
@@ -64,8 +64,8 @@ def test_a_drained_node_is_emptied_and_gets_nothing_back() -> None:
 
 
 def test_a_paused_node_keeps_what_it_has_and_gets_nothing_new() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(replicas=3))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(replicas=3))
     world.run(2)
     world.node("n2", availability=Availability.PAUSE)
     world.change(service_id, replicas=7)
@@ -74,8 +74,8 @@ def test_a_paused_node_keeps_what_it_has_and_gets_nothing_new() -> None:
 
 
 def test_a_new_node_gets_nothing_until_something_is_placed() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=4))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=4))
     world.run(2)
     world.node("n3")
     world.run(20)
@@ -87,8 +87,8 @@ def test_a_new_node_gets_nothing_until_something_is_placed() -> None:
 
 def test_forced_update_rebalances_tasks_onto_new_nodes() -> None:
     """Guide, "docker service update --force": nothing in the spec changed, every task moves."""
-    world = World(2)
-    service_id = world.create(a_spec(replicas=6))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=6))
     world.run(2)
     before = {task.id for task in world.live(service_id)}
     world.node("n3")
@@ -99,9 +99,9 @@ def test_forced_update_rebalances_tasks_onto_new_nodes() -> None:
 
 
 def test_pending_task_is_placed_when_a_node_has_capacity() -> None:
-    world = World(1)
+    world = ReconcilerHarness(1)
     placement = Placement(constraints=("node.labels.disk == SSD",), max_replicas=1)
-    service_id = world.create(a_spec(replicas=2, placement=placement))
+    service_id = world.create(make_spec(replicas=2, placement=placement))
     world.run(5)
     (first, _) = world.tasks(service_id)
     assert first.state is TaskState.PENDING
@@ -117,10 +117,10 @@ def test_pending_task_is_placed_when_a_node_has_capacity() -> None:
 
 
 def test_a_replicated_task_leaves_a_node_whose_label_is_gone() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.node("n1", labels={"disk": "ssd"})
     placement = Placement(constraints=("node.labels.disk==ssd",))
-    service_id = world.create(a_spec(replicas=1, placement=placement))
+    service_id = world.create(make_spec(replicas=1, placement=placement))
     world.run(2)
     world.node("n1", labels={})
     world.node("n2", labels={"disk": "ssd"})
@@ -131,7 +131,7 @@ def test_a_replicated_task_leaves_a_node_whose_label_is_gone() -> None:
 def test_a_global_service_ignores_preferences_and_follows_eligibility() -> None:
     """On every eligible node, also on those that join or become eligible later; shut down where
     constraints no longer hold."""
-    world = World(0)
+    world = ReconcilerHarness(0)
     world.node("a", labels={"rack": "1"})
     world.node("b", labels={"rack": "1"})
     world.node("c", labels={"rack": "2", "off": "yes"})
@@ -140,7 +140,7 @@ def test_a_global_service_ignores_preferences_and_follows_eligibility() -> None:
     placement = Placement(
         constraints=("node.labels.off!=yes",), preferences=(Preference("node.labels.rack"),)
     )
-    service_id = world.create(a_spec(mode=Global(), placement=placement))
+    service_id = world.create(make_spec(mode=Global(), placement=placement))
     world.run(5)
     assert on(world, service_id) == {"a": 1, "b": 1}
     world.node("f")
@@ -157,8 +157,8 @@ def test_a_global_service_ignores_preferences_and_follows_eligibility() -> None:
 
 
 def test_a_limit_of_replicas_holds_while_a_node_is_drained() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(replicas=3, placement=Placement(max_replicas=1)))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(replicas=3, placement=Placement(max_replicas=1)))
     world.run(2)
     world.node("n2", availability=Availability.DRAIN)
     world.run(20)

@@ -9,12 +9,12 @@ from pyswarm.model.replace import replace
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import TaskState
 
-from .harness import WHY, Program, World, a_spec
+from .harness import WHY, Program, ReconcilerHarness, make_spec
 
 
 def test_history_default_is_five_the_running_one_counted() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=1))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=1))
     world.run(2)
     totals = []
     for _ in range(8):
@@ -26,8 +26,8 @@ def test_history_default_is_five_the_running_one_counted() -> None:
 
 @pytest.mark.parametrize(("limit", "left"), [(0, 1), (1, 1), (2, 2), (-1, 7)])
 def test_history_is_trimmed_to_the_limit(limit: int, left: int) -> None:
-    world = World(history=limit)
-    service_id = world.create(a_spec(replicas=1))
+    world = ReconcilerHarness(history=limit)
+    service_id = world.create(make_spec(replicas=1))
     world.run(2)
     for _ in range(6):
         world.change(service_id, force=True)
@@ -37,8 +37,8 @@ def test_history_is_trimmed_to_the_limit(limit: int, left: int) -> None:
 
 
 def test_lower_limit_trims_every_slot() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     for _ in range(3):
         world.change(service_id, force=True)
@@ -54,18 +54,18 @@ def test_lower_limit_trims_every_slot() -> None:
 
 
 def test_finished_single_task_stays() -> None:
-    world = World(history=0)
+    world = ReconcilerHarness(history=0)
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=1)
-    service_id = world.create(a_spec(replicas=1, restart=RestartPolicy(delay=3.0)))
+    service_id = world.create(make_spec(replicas=1, restart=RestartPolicy(delay=3.0)))
     world.run(2.0)
     tasks = world.tasks(service_id)
     assert [task.state for task in tasks] == [TaskState.READY], "replaced, so gone"
 
 
 def test_tasks_of_a_removed_service_wait_for_their_node() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(stop=3.0)
-    service_id = world.create(a_spec(replicas=2))
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     world.remove(service_id)
     world.rebuild()

@@ -17,7 +17,7 @@ import pytest
 from pyswarm.model.specs import RestartPolicy, UpdateConfig
 from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
 
-from .harness import Program, ReplicatedJob, World, a_spec
+from .harness import Program, ReconcilerHarness, ReplicatedJob, make_spec
 
 TOLERANCE = 1.5
 """Seconds: the recording polled, and its nodes were not equally quick every time."""
@@ -41,7 +41,7 @@ def told(events: list[dict[str, Any]]) -> list[tuple[float, str, str]]:
     ]
 
 
-def seen(world: World, seconds: float) -> list[tuple[float, str, str]]:
+def seen(world: ReconcilerHarness, seconds: float) -> list[tuple[float, str, str]]:
     """Return the same for our world, which is inspected after every event."""
     start, found = world.now, []
     while world.now < start + seconds:
@@ -58,10 +58,10 @@ def _without_id(message: str) -> str:
     return head + found
 
 
-def begin(replicas: int, update: UpdateConfig, **fields: Any) -> World:
-    world = World(5)
+def begin(replicas: int, update: UpdateConfig, **fields: Any) -> ReconcilerHarness:
+    world = ReconcilerHarness(5)
     world.programs = {"sleep": SLEEP, "sleep:1": SLEEP, "fail": FAIL}
-    world.create(a_spec(image="sleep", replicas=replicas, update=update, **fields))
+    world.create(make_spec(image="sleep", replicas=replicas, update=update, **fields))
     world.run(5)
     return world
 
@@ -125,14 +125,16 @@ def test_changes_that_replace_nothing_as_recorded() -> None:
     assert len(world.tasks(WEB)) == len(tasks) == 3 and world.status(WEB) is None
 
 
-def _restarting(condition: RestartCondition, delay: float, **rest: Any) -> Callable[[], World]:
-    def story() -> World:
-        world = World(1)
+def _restarting(
+    condition: RestartCondition, delay: float, **rest: Any
+) -> Callable[[], ReconcilerHarness]:
+    def story() -> ReconcilerHarness:
+        world = ReconcilerHarness(1)
         world.programs["sleep"] = Program(**TIMES, **rest)
         policy = RestartPolicy(
             condition=condition, delay=delay, max_attempts=2 if delay == 0.5 else 0
         )
-        world.create(a_spec(image="sleep", replicas=1, restart=policy))
+        world.create(make_spec(image="sleep", replicas=1, restart=policy))
         world.run(20)
         return world
 
@@ -147,7 +149,7 @@ def _restarting(condition: RestartCondition, delay: float, **rest: Any) -> Calla
         ("restart-none", _restarting(RestartCondition.NONE, 5.0, ends_after=0.1, exit_code=1)),
     ],
 )
-def test_restarts_end_as_recorded(scenario: str, story: Callable[[], World]) -> None:
+def test_restarts_end_as_recorded(scenario: str, story: Callable[[], ReconcilerHarness]) -> None:
     last = {event["task"]: event for event in RECORDED[scenario] if "task" in event}
     theirs = sorted((event["state"], event["desired"]) for event in last.values())
     world = story()
@@ -156,9 +158,9 @@ def test_restarts_end_as_recorded(scenario: str, story: Callable[[], World]) -> 
 
 def test_job_and_its_second_run_as_recorded() -> None:
     """Two at a time, five in all, in slots from 0; the first run's tasks stay."""
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(**TIMES, ends_after=1.0)
-    job = world.create(a_spec("job", mode=ReplicatedJob(max_concurrent=2, total_completions=5)))
+    job = world.create(make_spec("job", mode=ReplicatedJob(max_concurrent=2, total_completions=5)))
     for scenario in ("rjob", "rjob-force"):
         world.run(20)
         events = {event["task"]: event for event in RECORDED[scenario] if "task" in event}

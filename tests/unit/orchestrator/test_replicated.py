@@ -6,24 +6,24 @@ import pytest
 
 from pyswarm.model.states import TaskState
 
-from .harness import WHY, Program, RestartPolicy, World, a_spec
+from .harness import WHY, Program, ReconcilerHarness, RestartPolicy, make_spec
 
 
-def slots(world: World, service_id: str) -> list[int]:
+def slots(world: ReconcilerHarness, service_id: str) -> list[int]:
     return sorted(task.slot for task in world.live(service_id))
 
 
 def test_creates_replicas_in_slots_from_one() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=5))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=5))
     world.run(2)
     assert slots(world, service_id) == [1, 2, 3, 4, 5]
     assert world.turns < 6
 
 
 def test_scale_up_fills_lowest_numbers_and_down_takes_the_loaded_nodes() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(replicas=5))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(replicas=5))
     world.run(2)
     world.change(service_id, replicas=3)
     world.run(5)
@@ -36,8 +36,8 @@ def test_scale_up_fills_lowest_numbers_and_down_takes_the_loaded_nodes() -> None
 
 
 def test_scale_to_zero_and_back() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     world.change(service_id, replicas=0)
     world.run(5)
@@ -48,15 +48,15 @@ def test_scale_to_zero_and_back() -> None:
 
 
 def test_service_larger_than_one_turn_gets_all_its_tasks() -> None:
-    world = World(changes_max=20)
-    service_id = world.create(a_spec(replicas=30))
+    world = ReconcilerHarness(changes_max=20)
+    service_id = world.create(make_spec(replicas=30))
     world.run(5)
     assert slots(world, service_id) == list(range(1, 31))
 
 
 def test_removed_service_leaves_nothing() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=3))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=3))
     world.run(2)
     world.remove(service_id)
     assert {task.desired_state for task in world.tasks()} == {TaskState.REMOVE}
@@ -66,8 +66,8 @@ def test_removed_service_leaves_nothing() -> None:
 
 @pytest.mark.parametrize("state", ["running", "pending"])
 def test_removed_task_is_made_again(state: str) -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=3))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=3))
     if state == "running":
         world.run(2)
     task = world.tasks(service_id)[1]
@@ -77,10 +77,10 @@ def test_removed_task_is_made_again(state: str) -> None:
 
 
 def test_exhausted_slot_restarts_when_a_failed_attempt_is_removed() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=0.5, exit_code=1)
     policy = RestartPolicy(delay=0.5, max_attempts=1)
-    service_id = world.create(a_spec(replicas=1, restart=policy))
+    service_id = world.create(make_spec(replicas=1, restart=policy))
     world.run(30)
     assert [str(task.state) for task in world.tasks(service_id)] == ["failed", "failed"]
     last = world.tasks(service_id)[-1]
@@ -91,8 +91,8 @@ def test_exhausted_slot_restarts_when_a_failed_attempt_is_removed() -> None:
 
 
 def test_huge_replica_count_creates_only_one_turn_of_tasks_at_a_time() -> None:
-    world = World(twins=False, changes_max=30)
-    service_id = world.create(a_spec(replicas=2**62))
+    world = ReconcilerHarness(twins=False, changes_max=30)
+    service_id = world.create(make_spec(replicas=2**62))
     assert slots_made(world, service_id) == list(range(1, 11))
     world.turn()
     assert slots_made(world, service_id) == list(range(1, 21))
@@ -101,5 +101,5 @@ def test_huge_replica_count_creates_only_one_turn_of_tasks_at_a_time() -> None:
     assert slots(world, service_id) == [1, 2, 3]
 
 
-def slots_made(world: World, service_id: str) -> list[int]:
+def slots_made(world: ReconcilerHarness, service_id: str) -> list[int]:
     return sorted(task.slot for task in world.tasks(service_id))

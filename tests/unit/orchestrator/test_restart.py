@@ -8,16 +8,16 @@ from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
 from pyswarm.node.explain import explain_task
 
-from .harness import Program, World, a_spec
+from .harness import Program, ReconcilerHarness, make_spec
 
 CRASHING = Program(ends_after=1.0, exit_code=1)
 
 
 @pytest.mark.parametrize("history", [1, 5])
 def test_a_node_is_avoided_after_five_failures_whatever_the_history_keeps(history: int) -> None:
-    world = World(2, history=history)
+    world = ReconcilerHarness(2, history=history)
     world.programs["app:1"] = Program(ends_after=0.5, exit_code=1)
-    service_id = world.create(a_spec(replicas=1, restart=RestartPolicy(delay=1.0)))
+    service_id = world.create(make_spec(replicas=1, restart=RestartPolicy(delay=1.0)))
     places: dict[str, str] = {}
     while len(places) < 12:
         world.run(0.25)
@@ -34,8 +34,8 @@ def test_a_node_is_avoided_after_five_failures_whatever_the_history_keeps(histor
 
 
 def test_successor_is_made_at_once_and_starts_after_the_delay() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     failed = world.tasks(service_id, slot=2)[0]
     world.report(failed, TaskState.FAILED, "task: non-zero exit (1)")
@@ -64,10 +64,10 @@ def test_successor_is_made_at_once_and_starts_after_the_delay() -> None:
 def test_restart_condition_decides_whether_a_task_is_replaced(
     condition: RestartCondition, exit_code: int, again: bool
 ) -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=1.0, exit_code=exit_code)
     service_id = world.create(
-        a_spec(replicas=1, restart=RestartPolicy(condition=condition, delay=0.5))
+        make_spec(replicas=1, restart=RestartPolicy(condition=condition, delay=0.5))
     )
     world.run(2.4)
     assert len(world.tasks(service_id)) == (2 if again else 1)
@@ -79,9 +79,11 @@ def test_restart_condition_decides_whether_a_task_is_replaced(
 
 
 def test_max_attempts_counts_restarts() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = CRASHING
-    service_id = world.create(a_spec(replicas=1, restart=RestartPolicy(delay=0.5, max_attempts=2)))
+    service_id = world.create(
+        make_spec(replicas=1, restart=RestartPolicy(delay=0.5, max_attempts=2))
+    )
     world.run(60)
     tasks = world.tasks(service_id)
     assert [task.state for task in tasks] == [TaskState.FAILED] * 3
@@ -95,9 +97,9 @@ def test_max_attempts_counts_restarts() -> None:
 
 @pytest.mark.parametrize("loss", ["drain", "down", "node restarted", "constraint"])
 def test_losing_the_node_neither_uses_nor_returns_an_attempt(loss: str) -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     policy, placement = RestartPolicy(delay=0.5, max_attempts=2), Placement(("node.labels.a!=b",))
-    service_id = world.create(a_spec(replicas=1, restart=policy, placement=placement))
+    service_id = world.create(make_spec(replicas=1, restart=policy, placement=placement))
     world.run(2)
     for _ in range(3):
         for _ in range(3):
@@ -122,9 +124,11 @@ def test_losing_the_node_neither_uses_nor_returns_an_attempt(loss: str) -> None:
 
 
 def test_update_begins_a_new_count() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = CRASHING
-    service_id = world.create(a_spec(replicas=1, restart=RestartPolicy(delay=0.5, max_attempts=1)))
+    service_id = world.create(
+        make_spec(replicas=1, restart=RestartPolicy(delay=0.5, max_attempts=1))
+    )
     world.run(20)
     assert len(world.tasks(service_id)) == 2
     world.change(service_id, force=True)
@@ -134,18 +138,18 @@ def test_update_begins_a_new_count() -> None:
 
 
 def test_window_forgets_old_restarts() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(ends_after=4.0, exit_code=1)
     policy = RestartPolicy(delay=1.0, max_attempts=2, window=3.0)
-    world.create(a_spec(replicas=1, restart=policy))
+    world.create(make_spec(replicas=1, restart=policy))
     world.run(60)
     assert sum("1 running/running" in line for line in world.log) > 8
 
 
 def test_crash_loop_keeps_to_the_delay() -> None:
-    world = World()
+    world = ReconcilerHarness()
     world.programs["app:1"] = Program(prepare=0.01, rejected=True)
-    service_id = world.create(a_spec(replicas=1, restart=RestartPolicy(delay=2.0)))
+    service_id = world.create(make_spec(replicas=1, restart=RestartPolicy(delay=2.0)))
     world.run(21)
     rejected = sum("rejected/ready" in line for line in world.log)
     assert rejected <= 11, "a successor that fails while it waits is not replaced before its time"
@@ -153,8 +157,8 @@ def test_crash_loop_keeps_to_the_delay() -> None:
 
 
 def test_drain_moves_tasks_without_delay() -> None:
-    world = World(3)
-    service_id = world.create(a_spec(replicas=3))
+    world = ReconcilerHarness(3)
+    service_id = world.create(make_spec(replicas=3))
     world.run(2)
     world.node("n2", availability=Availability.DRAIN)
     world.run(1.5)
@@ -165,8 +169,8 @@ def test_drain_moves_tasks_without_delay() -> None:
 
 
 def test_pause_moves_nothing() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     turns = len(world.log)
     world.node("n2", availability=Availability.PAUSE)
@@ -175,8 +179,8 @@ def test_pause_moves_nothing() -> None:
 
 
 def test_node_down_replaces_without_waiting_and_orphans_after_a_day() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     world.node("n2", state=NodeState.DOWN)
     lost = next(t for t in world.tasks(service_id) if t.node_id == "n2")
@@ -190,8 +194,8 @@ def test_node_down_replaces_without_waiting_and_orphans_after_a_day() -> None:
 
 
 def test_node_back_before_a_day_orphans_nothing() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     world.node("n2", state=NodeState.DOWN)
     world.run(3600)
@@ -202,8 +206,8 @@ def test_node_back_before_a_day_orphans_nothing() -> None:
 
 
 def test_removed_node_gives_its_tasks_up() -> None:
-    world = World(2)
-    service_id = world.create(a_spec(replicas=2))
+    world = ReconcilerHarness(2)
+    service_id = world.create(make_spec(replicas=2))
     world.run(2)
     world.forget_node("n2")
     lost = next(task for task in world.tasks(service_id) if task.node_id == "n2")
@@ -214,9 +218,9 @@ def test_removed_node_gives_its_tasks_up() -> None:
 
 
 def test_successor_waits_for_the_old_task_but_a_minute_at_most() -> None:
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(stop=1e9)
-    service_id = world.create(a_spec(replicas=1))
+    service_id = world.create(make_spec(replicas=1))
     world.run(2)
     drained = world.tasks(service_id)[0].node_id
     world.node(drained, availability=Availability.DRAIN)
@@ -228,8 +232,8 @@ def test_successor_waits_for_the_old_task_but_a_minute_at_most() -> None:
 
 
 def test_new_leader_keeps_the_remaining_delay() -> None:
-    world = World()
-    service_id = world.create(a_spec(replicas=1))
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=1))
     world.run(2)
     world.report(world.tasks(service_id)[0], TaskState.FAILED)
     world.run(3)

@@ -8,19 +8,19 @@ from pyswarm.model import JobStatus, Service, Swarm, TaskState, service_spec
 from pyswarm.orchestrator.schedules import CHECKS_PER_STEP_MAX, WRONG_CLOCK_S, Schedules, run_due
 from pyswarm.store import Store
 
-from .harness import WHY, Program, ReplicatedJob, World, a_spec
+from .harness import WHY, Program, ReconcilerHarness, ReplicatedJob, make_spec
 
 HOUR = 3600.0
 HOURLY = {"pyswarm.schedule": "0 * * * *"}
 
 
-def world_with(image: str = "job", **labels: str) -> World:
+def world_with(image: str = "job", **labels: str) -> ReconcilerHarness:
     """A job every hour, due for the first time at 2:00, and programs that take ten minutes."""
-    world = World(2)
+    world = ReconcilerHarness(2)
     world.programs["job"] = Program(ends_after=600.0)
     world.programs["long"] = Program(ends_after=3700.0)
     labels = {**HOURLY, **{f"pyswarm.schedule.{key}": text for key, text in labels.items()}}
-    spec = a_spec("job", image, mode=ReplicatedJob(1, 1), labels=labels)
+    spec = make_spec("job", image, mode=ReplicatedJob(1, 1), labels=labels)
     job = Service(JOB, spec, job_status=JobStatus(scheduled_until=HOUR))
     world.turn(lambda tx: tx.create(job, WHY))
     return world
@@ -29,7 +29,7 @@ def world_with(image: str = "job", **labels: str) -> World:
 JOB = "service-job"
 
 
-def due(world: World, wall: float) -> tuple[int, int]:
+def due(world: ReconcilerHarness, wall: float) -> tuple[int, int]:
     """Have the leader look at this time; the runs that began, and the missed ones."""
     world.now = max(world.now, wall)
     world.turn(lambda tx: run_due(tx, JOB, wall))

@@ -19,7 +19,7 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
 from pyswarm.store import Transaction
 
-from .harness import WHY, Program, World, reported
+from .harness import WHY, Program, ReconcilerHarness, reported
 
 
 def a_spec(mode: ServiceMode) -> ServiceSpec:
@@ -33,7 +33,7 @@ def a_spec(mode: ServiceMode) -> ServiceSpec:
 
 @pytest.mark.parametrize("mode", [Replicated(1), Global()])
 def test_old_task_failing_during_start_first_needs_no_extra_successor(mode: ServiceMode) -> None:
-    world = World(nodes=1)
+    world = ReconcilerHarness(nodes=1)
     world.programs["two"] = Program(start=5.0)
     service = world.create(a_spec(mode))
     world.run(3.0)
@@ -51,7 +51,7 @@ def test_old_task_failing_during_start_first_needs_no_extra_successor(mode: Serv
 
 
 def test_if_both_fail_there_is_one_successor() -> None:
-    world = World(nodes=1)
+    world = ReconcilerHarness(nodes=1)
     world.programs["two"] = Program(start=1.0, ends_after=0.1, exit_code=1)
     service = world.create(a_spec(Replicated(1)))
     world.run(3.0)
@@ -66,7 +66,7 @@ def test_if_both_fail_there_is_one_successor() -> None:
 
 def test_an_update_does_not_keep_a_task_that_has_just_failed() -> None:
     """The failure and the next update come in one turn; the old task goes on until another runs."""
-    world = World(nodes=1)
+    world = ReconcilerHarness(nodes=1)
     service = world.create(a_spec(Replicated(1)))
     world.run(3.0)
     [old] = world.live(service)

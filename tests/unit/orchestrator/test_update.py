@@ -28,14 +28,16 @@ from pyswarm.model.states import (
 from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.rollout import progress
 
-from .harness import WHY, EndpointSpec, Global, Program, World, a_spec
+from .harness import WHY, EndpointSpec, Global, Program, ReconcilerHarness, make_spec
 
 CRASHING = Program(ends_after=0.2, exit_code=7)
 
 
-def begin(replicas: int = 4, update: UpdateConfig | None = None, **fields: object) -> World:
-    world = World(3)
-    world.create(a_spec(replicas=replicas, update=update, **fields))
+def begin(
+    replicas: int = 4, update: UpdateConfig | None = None, **fields: object
+) -> ReconcilerHarness:
+    world = ReconcilerHarness(3)
+    world.create(make_spec(replicas=replicas, update=update, **fields))
     world.run(2)
     world.log.clear()
     world.now = 1000.0 + round(world.now - 1000.0, 6)
@@ -45,16 +47,16 @@ def begin(replicas: int = 4, update: UpdateConfig | None = None, **fields: objec
 WEB = "service-web"
 
 
-def images(world: World) -> list[str]:
+def images(world: ReconcilerHarness) -> list[str]:
     return sorted(task.spec.container.image for task in world.live(WEB))  # type: ignore[union-attr]
 
 
-def state(world: World) -> UpdateState | None:
+def state(world: ReconcilerHarness) -> UpdateState | None:
     status = world.status(WEB)
     return status.state if status else None
 
 
-def taken(world: World, start: float) -> dict[int, float]:
+def taken(world: ReconcilerHarness, start: float) -> dict[int, float]:
     """When the new task of each slot was made, in seconds since ``start``."""
     return {
         task.slot: round(task.created_at - start, 3)
@@ -378,8 +380,10 @@ def test_progress_can_be_read_at_any_time() -> None:
 
 
 def test_global_service_rolls_over_its_nodes() -> None:
-    world = World(4)
-    service_id = world.create(a_spec(mode=Global(), update=UpdateConfig(parallelism=2, monitor=1)))
+    world = ReconcilerHarness(4)
+    service_id = world.create(
+        make_spec(mode=Global(), update=UpdateConfig(parallelism=2, monitor=1))
+    )
     world.run(2)
     start = world.now
     world.change(service_id, image="app:2")
@@ -391,9 +395,9 @@ def test_global_service_rolls_over_its_nodes() -> None:
 
 def test_slot_whose_last_task_was_removed_gets_the_new_spec() -> None:
     """The running leader decides it as a new one does (the twins of every turn)."""
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs["app:1"] = world.programs["app:2"] = Program(ends_after=0.5)
-    world.create(a_spec(replicas=1, restart=RestartPolicy(RestartCondition.NONE)))
+    world.create(make_spec(replicas=1, restart=RestartPolicy(RestartCondition.NONE)))
     world.run(3)
     world.change(WEB, image="app:2")
     world.run(20)
@@ -407,7 +411,7 @@ def test_slot_whose_last_task_was_removed_gets_the_new_spec() -> None:
     assert made == [("app:1", "complete"), ("app:2", "complete")]
 
 
-def set_credentials(world: World, text: str) -> None:
+def set_credentials(world: ReconcilerHarness, text: str) -> None:
     spec = world.service(WEB).spec
     container = attrs.evolve(spec.task.container, registry_auth=text)  # type: ignore[arg-type]
     task = attrs.evolve(spec.task, container=container)
@@ -427,9 +431,9 @@ def test_registry_credentials_alone_replace_nothing_that_has_its_image() -> None
 def test_new_registry_credentials_restart_tasks_whose_pull_was_denied(
     restart: RestartPolicy,
 ) -> None:
-    world = World(3)
+    world = ReconcilerHarness(3)
     world.programs["app:1"] = Program(rejected=True)
-    world.create(a_spec(replicas=2, restart=restart))
+    world.create(make_spec(replicas=2, restart=restart))
     world.run(10)
     assert not world.live(WEB)
     world.programs["app:1"] = Program()
@@ -496,12 +500,12 @@ def test_two_updates_at_one_moment(order: UpdateOrder) -> None:
 def test_automatic_rollback_pauses_if_the_old_config_is_gone() -> None:
     """Its tasks could not start, so the ones that still run are left alone."""
     rollback = UpdateConfig(monitor=1.0, failure_action=FailureAction.ROLLBACK)
-    world = World()
+    world = ReconcilerHarness()
     world.programs["crash"] = CRASHING
     config = Config(id="site", spec=ConfigSpec(name="site"))
     world.turn(lambda tx: tx.create(config, WHY))
     container = ContainerSpec("app:1", configs=(ConfigReference("site", "site", "/site"),))
-    spec = a_spec(replicas=3, update=rollback)
+    spec = make_spec(replicas=3, update=rollback)
     world.create(attrs.evolve(spec, task=attrs.evolve(spec.task, container=container)))
     world.run(5)
     world.change(WEB, image="crash")
@@ -517,7 +521,7 @@ def test_automatic_rollback_pauses_if_the_old_config_is_gone() -> None:
 # -- updates that pause for a person
 
 
-def on_trial(replicas: int = 5, after: int = 1, **update: object) -> World:
+def on_trial(replicas: int = 5, after: int = 1, **update: object) -> ReconcilerHarness:
     """An update to app:2 that has paused after its first slots."""
     world = begin(replicas, UpdateConfig(monitor=2.0, **update), labels={PAUSE_AFTER: str(after)})
     world.change(WEB, image="app:2")
@@ -597,11 +601,11 @@ def test_programmatic_scaling_does_not_disturb_an_update() -> None:
 
 def test_a_rollback_that_keeps_an_older_task_stops_the_newer_one() -> None:
     """When the rollback comes to slot 2, its first task still starts, and its second one runs."""
-    world = World(1)
+    world = ReconcilerHarness(1)
     world.programs = {"slow": Program(prepare=20.0), "quick": Program(prepare=1.0)}
     one_by_one = UpdateConfig(order=UpdateOrder.START_FIRST)
     at_once = attrs.evolve(one_by_one, parallelism=0)
-    web = world.create(a_spec(image="slow", replicas=2, update=at_once, rollback=one_by_one))
+    web = world.create(make_spec(image="slow", replicas=2, update=at_once, rollback=one_by_one))
     world.run(0.5)
     world.change(web, image="quick")
     world.run(0.5)
@@ -613,7 +617,9 @@ def test_a_rollback_that_keeps_an_older_task_stops_the_newer_one() -> None:
     assert [(one.slot, one.spec.container.image) for one in wanted] == [(1, "slow"), (2, "slow")]
 
 
-def update_processes(update: UpdateConfig | None, **behaviour: object) -> tuple[World, float]:
+def update_processes(
+    update: UpdateConfig | None, **behaviour: object
+) -> tuple[ReconcilerHarness, float]:
     world = begin(6, update)
     world.programs["app:1"] = Program(stop=0.01)
     world.programs["app:2"] = Program(0.01, 0.01, **{"is_process": True, **behaviour})

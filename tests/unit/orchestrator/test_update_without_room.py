@@ -17,18 +17,18 @@ from pyswarm.model import (
     UpdateState,
 )
 
-from .harness import World, a_spec
+from .harness import ReconcilerHarness, make_spec
 
 WEB = "service-web"
 QUICK = UpdateConfig(monitor=1.0)
 ONE_PER_NODE = Placement(max_replicas=1)
 
 
-def running(world: World) -> list[str]:
+def running(world: ReconcilerHarness) -> list[str]:
     return sorted(task.spec.container.image for task in world.live(WEB))
 
 
-def fewest_running(world: World, seconds: int) -> int:
+def fewest_running(world: ReconcilerHarness, seconds: int) -> int:
     counts = []
     for _ in range(4 * seconds):
         world.run(0.25)
@@ -38,14 +38,14 @@ def fewest_running(world: World, seconds: int) -> int:
 
 @pytest.mark.parametrize("scarce", ["nodes", "host ports", "addresses"])
 def test_waiting_slots_do_not_hold_up_running_ones(scarce: str) -> None:
-    world = World(4)
+    world = ReconcilerHarness(4)
     ipam = IPAMOptions(configs=(IPAMConfig("192.168.0.0/28"),))
     needs = {
         "nodes": {"placement": ONE_PER_NODE},
         "host ports": {"ports": [PortConfig(80, 80, publish_mode=PublishMode.HOST)]},
         "addresses": {"networks": (NetworkAttachmentConfig(world.network("n", ipam=ipam).id),)},
     }[scarce]
-    world.create(a_spec(replicas=14, update=QUICK, **needs))
+    world.create(make_spec(replicas=14, update=QUICK, **needs))
     world.run(2)
     world.node(world.tasks(WEB, slot=1)[0].node_id, availability=Availability.DRAIN)
     world.run(3)
@@ -60,8 +60,8 @@ def test_waiting_slots_do_not_hold_up_running_ones(scarce: str) -> None:
 
 
 def test_a_spec_that_fits_nowhere_stops_only_its_first_slot() -> None:
-    world = World(3)
-    world.create(a_spec(replicas=50, update=QUICK, placement=ONE_PER_NODE))
+    world = ReconcilerHarness(3)
+    world.create(make_spec(replicas=50, update=QUICK, placement=ONE_PER_NODE))
     world.run(2)
     world.change(WEB, image="app:2", placement=Placement(constraints=("node.labels.gpu==yes",)))
     world.run(30)
@@ -72,9 +72,9 @@ def test_a_spec_that_fits_nowhere_stops_only_its_first_slot() -> None:
 
 
 def test_a_drain_during_the_update_does_not_stall_it() -> None:
-    world = World(3)
+    world = ReconcilerHarness(3)
     port = PortConfig(80, 80, publish_mode=PublishMode.HOST)
-    world.create(a_spec(replicas=3, update=QUICK, ports=[port]))
+    world.create(make_spec(replicas=3, update=QUICK, ports=[port]))
     world.run(2)
     world.change(WEB, image="app:2")
     world.node(world.tasks(WEB, slot=1)[0].node_id, availability=Availability.DRAIN)
@@ -84,8 +84,10 @@ def test_a_drain_during_the_update_does_not_stall_it() -> None:
 
 
 def test_an_update_of_only_waiting_slots_is_still_monitored() -> None:
-    world = World(3)
-    world.create(a_spec(replicas=3, update=QUICK, placement=Placement(("node.labels.gpu==yes",))))
+    world = ReconcilerHarness(3)
+    world.create(
+        make_spec(replicas=3, update=QUICK, placement=Placement(("node.labels.gpu==yes",)))
+    )
     world.change(WEB, image="app:2", placement=Placement())
     world.report(world.tasks(WEB, slot=1)[-1], TaskState.REJECTED, "No such image")
     assert world.status(WEB).state is UpdateState.PAUSED

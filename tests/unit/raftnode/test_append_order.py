@@ -25,7 +25,7 @@ from pyswarm.storage.protocol import Batch, Done
 FOUNDERS = {1: "a", 2: "b", 3: "c"}
 
 
-class Story:
+class EventLog:
     """A member's machine, disk and wire, which note what is done with them."""
 
     def __init__(self) -> None:
@@ -44,9 +44,9 @@ class Story:
 class QuickDisk(MemoryStorage):
     """What is written is there before ``submit`` returns."""
 
-    def __init__(self, story: Story) -> None:
+    def __init__(self, event_log: EventLog) -> None:
         super().__init__()
-        self.story = story
+        self.story = event_log
 
     def submit(self, batch: Batch, done: Done, *, prompt: bool = False) -> None:
         self._write(batch)
@@ -60,8 +60,8 @@ class Wire:
 
     address = "a"
 
-    def __init__(self, story: Story) -> None:
-        self.story = story
+    def __init__(self, event_log: EventLog) -> None:
+        self.story = event_log
         self.waiting: list[str] = []
 
     def send(self, address: str, frame: bytes) -> None:
@@ -85,26 +85,26 @@ def frame(kind: Frame, content: Any) -> bytes:
 
 def test_a_follower_writes_then_acknowledges_then_applies() -> None:
     async def main() -> None:
-        story = Story()
-        wire, disk = Wire(story), QuickDisk(story)
-        async with run_raft(RaftNode(story, disk, wire, id=1, founders=FOUNDERS)) as node:
+        event_log = EventLog()
+        wire, disk = Wire(event_log), QuickDisk(event_log)
+        async with run_raft(RaftNode(event_log, disk, wire, id=1, founders=FOUNDERS)) as node:
             await trio.sleep(0.01)
             entry = Entry(2, 2, EntryKind.NORMAL, b"x")
             append = AppendEntries(1, 2, 2, node.replica.epoch, 1, 1, (entry,), 2)
             handshake = (FRAME_VERSION, False, 2, b"")
-            story.told.clear()
+            event_log.told.clear()
             node.receive([frame(Frame.HANDSHAKE, handshake)])
             node.receive([frame(Frame.MESSAGE, to_form(append))])
-            assert story.told == ["written", "acknowledged", "applied"]
+            assert event_log.told == ["written", "acknowledged", "applied"]
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 @pytest.mark.parametrize("timeout", [-1.0, nan])
 async def test_invalid_timeout_is_rejected(timeout: float) -> None:
-    story = Story()
+    event_log = EventLog()
     async with run_raft(
-        RaftNode(story, QuickDisk(story), Wire(story), id=1, founders=FOUNDERS)
+        RaftNode(event_log, QuickDisk(event_log), Wire(event_log), id=1, founders=FOUNDERS)
     ) as node:
         for verb in (partial(node.propose, b"x"), partial(node.promote, 2), node.read):
             with pytest.raises(InvalidArgument, match="0 or more"):

@@ -44,7 +44,7 @@ class Recorder:
         return self.at
 
 
-class Ride:
+class DriverHarness:
     def __init__(self) -> None:
         self.machine = Recorder()
         self.driver = Driver(self.machine, Clock(), wake=self._wake, perform=self.perform)
@@ -61,35 +61,35 @@ class Ride:
 
 
 async def test_inputs_are_processed_in_order_including_those_from_effects() -> None:
-    ride = Ride()
+    harness = DriverHarness()
     for input in ("again", "x", "stop", "never"):
-        ride.driver.post(input)
-    await ride.driver.run()
-    assert ride.machine.taken == [WAKE, "again", "x", "stop"]
-    assert ride.driver.waiting == 2
+        harness.driver.post(input)
+    await harness.driver.run()
+    assert harness.machine.taken == [WAKE, "again", "x", "stop"]
+    assert harness.driver.waiting == 2
 
 
 async def test_inputs_may_come_from_any_thread() -> None:
-    ride = Ride()
+    harness = DriverHarness()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ride.driver.run)
-        await trio.to_thread.run_sync(ride.driver.post, "stop")
-    assert ride.machine.taken == [WAKE, "stop"]
+        nursery.start_soon(harness.driver.run)
+        await trio.to_thread.run_sync(harness.driver.post, "stop")
+    assert harness.machine.taken == [WAKE, "stop"]
 
 
 async def test_driver_yields_to_other_tasks_between_many_inputs() -> None:
-    ride, seen = Ride(), []
+    harness, seen = DriverHarness(), []
 
     async def look() -> None:
-        while len(ride.machine.taken) < 3 * INPUTS_PER_BATCH:
-            seen.append(len(ride.machine.taken))
+        while len(harness.machine.taken) < 3 * INPUTS_PER_BATCH:
+            seen.append(len(harness.machine.taken))
             await trio.lowlevel.checkpoint()
-        ride.driver.stop()
+        harness.driver.stop()
 
     for number in range(3 * INPUTS_PER_BATCH):
-        ride.driver.post(number)
+        harness.driver.post(number)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ride.driver.run)
+        nursery.start_soon(harness.driver.run)
         nursery.start_soon(look)
     assert any(1 < count <= 2 * INPUTS_PER_BATCH + 1 for count in seen)
 
@@ -99,75 +99,75 @@ def test_driver_wakes_at_the_machines_deadline() -> None:
 
 
 async def ride_for_eight_seconds() -> None:
-    ride = Ride()
-    taken = ride.machine.taken
+    harness = DriverHarness()
+    taken = harness.machine.taken
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ride.driver.run)
+        nursery.start_soon(harness.driver.run)
         await wait_all_tasks_blocked()
         assert taken == [WAKE]
-        ride.machine.at = trio.current_time() + 7.0
-        ride.driver.post("x")
+        harness.machine.at = trio.current_time() + 7.0
+        harness.driver.post("x")
         await trio.sleep(6.9)
         assert taken == [WAKE, "x"]
         await trio.sleep(0.2)
         assert taken == [WAKE, "x", WAKE]
-        ride.driver.post("stop")
+        harness.driver.post("stop")
     assert taken[-1] == "stop"
 
 
 async def test_input_to_an_idle_driver_is_processed_inline() -> None:
-    ride = Ride()
-    taken = ride.machine.taken
+    harness = DriverHarness()
+    taken = harness.machine.taken
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ride.driver.run)
-        ride.driver.act("early")
+        nursery.start_soon(harness.driver.run)
+        harness.driver.act("early")
         assert taken == []  # it has not begun
         await wait_all_tasks_blocked()
         assert taken == [WAKE, "early"]
-        ride.driver.act("again")
+        harness.driver.act("again")
         assert taken[2:] == ["again", "more"]
-        ride.driver.post("x")
-        ride.driver.act("y")
+        harness.driver.post("x")
+        harness.driver.act("y")
         assert taken[4:] == []  # nobody overtakes
         await wait_all_tasks_blocked()
         assert taken[4:] == ["x", "y"]
-        ride.driver.act("stop")
+        harness.driver.act("stop")
     assert taken[-1] == "stop"
 
 
 def test_inline_input_can_bring_the_wake_time_forward() -> None:
     async def main() -> None:
-        ride = Ride()
+        harness = DriverHarness()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(ride.driver.run)
+            nursery.start_soon(harness.driver.run)
             for seconds in (7.0, 3.0):
                 await wait_all_tasks_blocked()
-                ride.machine.at = trio.current_time() + seconds
-                ride.driver.act("x")
+                harness.machine.at = trio.current_time() + seconds
+                harness.driver.act("x")
             await trio.sleep(2.9)
-            assert ride.machine.taken == [WAKE, "x", "x"]
+            assert harness.machine.taken == [WAKE, "x", "x"]
             await trio.sleep(0.2)
-            assert ride.machine.taken == [WAKE, "x", "x", WAKE]
-            ride.driver.act("stop")
+            assert harness.machine.taken == [WAKE, "x", "x", WAKE]
+            harness.driver.act("stop")
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 async def test_machine_exception_is_raised_in_the_driver() -> None:
-    ride = Ride()
+    harness = DriverHarness()
 
     def fail(now: float, input: Any) -> list[Any]:
         raise LookupError(input)
 
     async def ask() -> None:
         await wait_all_tasks_blocked()
-        ride.machine.step = fail  # type: ignore[method-assign]
-        ride.driver.act("x")
+        harness.machine.step = fail  # type: ignore[method-assign]
+        harness.driver.act("x")
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask)
         with pytest.raises(LookupError):
-            await ride.driver.run()
+            await harness.driver.run()
 
 
 def call(body: Any) -> Call:
@@ -201,20 +201,20 @@ def test_queued_requests_are_batched_into_one_input(waiting: list[Any], sizes: l
 
 
 def test_slow_steps_let_other_tasks_run_between_them() -> None:
-    clock, ride, seen = MockClock(), Ride(), set()
-    ride.driver = Driver(
-        ride.machine, Clock(), wake=ride._wake, perform=lambda _: clock.jump(2 * BATCH_MAX_S)
+    clock, harness, seen = MockClock(), DriverHarness(), set()
+    harness.driver = Driver(
+        harness.machine, Clock(), wake=harness._wake, perform=lambda _: clock.jump(2 * BATCH_MAX_S)
     )
 
     async def main() -> None:
         for number in range(10):
-            ride.driver.post(number)
+            harness.driver.post(number)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(ride.driver.run)
-            while ride.driver.waiting:
-                seen.add(ride.driver.waiting)
+            nursery.start_soon(harness.driver.run)
+            while harness.driver.waiting:
+                seen.add(harness.driver.waiting)
                 await trio.lowlevel.checkpoint()
-            ride.driver.stop()
+            harness.driver.stop()
 
     trio.run(main, clock=clock)
     assert len(seen) >= 5

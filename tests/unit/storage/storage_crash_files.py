@@ -1,9 +1,9 @@
-"""A file system that dies at a chosen operation, and what a disk may show afterwards.
+"""A file system that loses power at a chosen operation, and the states that its disk may then have.
 
-Every operation is done on a real directory, and beside it is kept what is *durable*: the contents
-of a file as of its last sync, and the names of a directory as of the directory's. After the cut
-nothing works any more, and :meth:`CrashFiles.survive` lays down a directory as a machine that lost
-power may find it: the un-synced part dropped, kept, or torn in the middle.
+Every operation runs on a real directory, while a model tracks what is *durable*: the contents of
+each file and the names in each directory as of their last sync. After the power loss every
+operation fails, and :meth:`CrashFiles.survive` writes a directory as the restarted machine may find
+it, with the unsynced part dropped, kept, or torn in the middle.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pyswarm.storage.files import SystemFiles
 
 
 class QuietFiles(SystemFiles):
-    """Real files that are not synced: for lives at whose end nobody pulls the plug."""
+    """Real files that are never synced, for runs that do not end with a power loss."""
 
     def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
         super().write(fd, data, offset, sync=False)
@@ -28,11 +28,11 @@ class QuietFiles(SystemFiles):
 
 
 class PowerLost(BaseException):
-    """The machine is gone. Not an ``Exception``: nobody handles it."""
+    """The machine has lost power. This is not an ``Exception``, so that no handler catches it."""
 
 
 class CrashFiles(SystemFiles):
-    """``cut``: the number of the operation (from 0) that does not happen any more."""
+    """Loses power at operation number ``cut``, counted from 0, which no longer takes effect."""
 
     def __init__(self, cut: int = -1) -> None:
         self.cut = cut
@@ -118,10 +118,10 @@ class CrashFiles(SystemFiles):
                 self.durable_names[name] = inode
 
     def survive(self, root: Path, target: Path, how: str) -> None:
-        """Lay down under ``target`` what is left of ``root``.
+        """Write the files of ``root`` that survive the power loss to ``target``.
 
-        ``how``: "dropped" (nothing that was not synced), "kept" (all of it), "torn" (names as
-        synced, contents half-way between what was synced and what was written).
+        With ``how="dropped"`` all unsynced changes are lost, and with ``"kept"`` none are. With
+        ``"torn"`` the names are as synced, and half of the unsynced contents survive.
         """
         for fd in self.path_by_fd:
             os.close(fd)
@@ -143,5 +143,5 @@ class CrashFiles(SystemFiles):
         changed = [place for place, (new, old) in enumerate(pair) if new != old]
         if not changed:
             return live
-        middle = changed[len(changed) // 2]  # the first half of what changed got there
+        middle = changed[len(changed) // 2]  # the first half of the changes reached the disk
         return live[:middle].ljust(middle, b"\0") + durable[middle:]

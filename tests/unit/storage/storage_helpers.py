@@ -1,4 +1,4 @@
-"""A log storage driven without a loop: every answer is waited for."""
+"""Drives a log storage without an event loop, waiting for the result of every write."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ class Log:
         identity: Identity = IDENTITY,
         seed: int = 1,
     ) -> None:
-        files = files or QuietFiles()  # no plug is pulled here: a sync would only cost time
+        # No power loss is simulated here, so a sync would only cost time.
+        files = files or QuietFiles()
         ring = None
         if sealed:
             keys, entropy = directory / "keys", Rng(seed).bytes
@@ -65,7 +66,7 @@ class Log:
         self.recovered: Recovered = self.storage.load()
 
     def write(self, *batches: Batch) -> BaseException | None:
-        """One group."""
+        """Write the batches as one group."""
         error = self.storage.write(list(batches))
         self.storage.tidy()
         return error

@@ -26,7 +26,7 @@ from pyswarm.storage.writer import (
 )
 
 
-class Desk:
+class StorageHarness:
     """A storage whose disk's thread answers into ``heard``, and what each answer was."""
 
     def __init__(self, path, *, files=None, segment_bytes=16 * 1024 * 1024) -> None:
@@ -58,7 +58,7 @@ class Desk:
         assert len(self.answers) == before + 1
         return here
 
-    def quick(self) -> Desk:
+    def quick(self) -> StorageHarness:
         self.put(batch(term=1))  # makes the first segment
         self.disk.estimate.expected = 0.0
         return self
@@ -71,55 +71,55 @@ class Desk:
 
 
 def test_fast_disk_is_written_inline(tmp_path) -> None:
-    desk = Desk(tmp_path).quick()
-    assert desk.put(batch(entry(1), term=2))
-    desk.disk.estimate.expected = 0.0
-    assert not desk.put(batch(entry(2)), prompt=False)
-    desk.disk.estimate.expected = 0.0
-    assert desk.put(batch(entry(3)))
-    assert desk.answers == [None] * 4
-    assert desk.disk.times.items == 4
-    assert desk.indexes() == [1, 2, 3]
+    harness = StorageHarness(tmp_path).quick()
+    assert harness.put(batch(entry(1), term=2))
+    harness.disk.estimate.expected = 0.0
+    assert not harness.put(batch(entry(2)), prompt=False)
+    harness.disk.estimate.expected = 0.0
+    assert harness.put(batch(entry(3)))
+    assert harness.answers == [None] * 4
+    assert harness.disk.times.items == 4
+    assert harness.indexes() == [1, 2, 3]
 
 
 def test_disk_is_assumed_slow_until_measured(tmp_path) -> None:
-    desk = Desk(tmp_path)
-    assert not desk.put(batch(term=1))
-    desk.disk.estimate.expected = 2 * INLINE_SECONDS
-    assert not desk.put(batch(entry(1)))
-    assert desk.indexes() == [1]
+    harness = StorageHarness(tmp_path)
+    assert not harness.put(batch(term=1))
+    harness.disk.estimate.expected = 2 * INLINE_SECONDS
+    assert not harness.put(batch(entry(1)))
+    assert harness.indexes() == [1]
 
 
 def test_inline_write_does_not_overtake_queued_writes(tmp_path) -> None:
     """What was handed to the thread comes first, and so the rest goes there as well."""
-    desk = Desk(tmp_path).quick()
+    harness = StorageHarness(tmp_path).quick()
     gate, order = threading.Event(), []
-    desk.disk.run(lambda: gate.wait(60))
+    harness.disk.run(lambda: gate.wait(60))
     for index in (1, 2):
         done = lambda error, index=index: order.append(index)  # noqa: E731
-        desk.storage.submit(batch(entry(index)), done, prompt=True)
+        harness.storage.submit(batch(entry(index)), done, prompt=True)
     assert order == []
     gate.set()
-    assert desk.indexes() == [1, 2]
-    for job in desk.heard:
+    assert harness.indexes() == [1, 2]
+    for job in harness.heard:
         job()
     assert order == [1, 2]
 
 
 def test_answers_come_in_order(tmp_path) -> None:
     """What the thread has written and nobody has heard of yet is still before."""
-    desk = Desk(tmp_path).quick()
-    desk.told.clear()
-    desk.storage.submit(batch(entry(1)), desk.answers.append)
-    assert desk.told.wait(60)
-    while desk.disk._finished != desk.disk._submitted:
+    harness = StorageHarness(tmp_path).quick()
+    harness.told.clear()
+    harness.storage.submit(batch(entry(1)), harness.answers.append)
+    assert harness.told.wait(60)
+    while harness.disk._finished != harness.disk._submitted:
         time.sleep(0.001)
-    before = len(desk.answers)
-    desk.told.clear()
-    desk.storage.submit(batch(entry(2)), desk.answers.append, prompt=True)
-    assert len(desk.answers) == before
-    assert desk.told.wait(60)
-    assert desk.indexes() == [1, 2]
+    before = len(harness.answers)
+    harness.told.clear()
+    harness.storage.submit(batch(entry(2)), harness.answers.append, prompt=True)
+    assert len(harness.answers) == before
+    assert harness.told.wait(60)
+    assert harness.indexes() == [1, 2]
 
 
 @pytest.mark.parametrize(
@@ -132,17 +132,17 @@ def test_answers_come_in_order(tmp_path) -> None:
     ids=["many entries", "many bytes", "a snapshot"],
 )
 def test_large_writes_go_to_the_thread(tmp_path, item) -> None:
-    desk = Desk(tmp_path).quick()
-    assert not desk.put(item)
-    desk.disk.close()
+    harness = StorageHarness(tmp_path).quick()
+    assert not harness.put(item)
+    harness.disk.close()
 
 
 def test_the_thread_makes_a_new_segment(tmp_path) -> None:
-    desk = Desk(tmp_path, segment_bytes=8192).quick()
-    assert desk.put(batch(entry(1, 1, b"x" * 4000)))
-    desk.disk.estimate.expected = 0.0
-    assert not desk.put(batch(entry(2, 1, b"x" * 4000)))
-    assert desk.indexes() == [1, 2]
+    harness = StorageHarness(tmp_path, segment_bytes=8192).quick()
+    assert harness.put(batch(entry(1, 1, b"x" * 4000)))
+    harness.disk.estimate.expected = 0.0
+    assert not harness.put(batch(entry(2, 1, b"x" * 4000)))
+    assert harness.indexes() == [1, 2]
 
 
 def test_full_disk_fails_inline_writes_like_threaded_ones(tmp_path) -> None:
@@ -155,15 +155,15 @@ def test_full_disk_fails_inline_writes_like_threaded_ones(tmp_path) -> None:
             super().write(fd, data, offset, sync=sync)
 
     files = Full()
-    desk = Desk(tmp_path, files=files).quick()
+    harness = StorageHarness(tmp_path, files=files).quick()
     files.full = True
-    assert desk.put(batch(entry(1)))
-    assert isinstance(desk.answers[-1], DiskFull)
+    assert harness.put(batch(entry(1)))
+    assert isinstance(harness.answers[-1], DiskFull)
     files.full = False
-    desk.disk.estimate.expected = 0.0
-    assert not desk.put(batch(entry(1))), "it begins a new segment"
-    assert desk.answers[-1] is None
-    assert desk.indexes() == [1]
+    harness.disk.estimate.expected = 0.0
+    assert not harness.put(batch(entry(1))), "it begins a new segment"
+    assert harness.answers[-1] is None
+    assert harness.indexes() == [1]
 
 
 def test_speed_estimate_follows_the_disk() -> None:
@@ -221,11 +221,11 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
 
     queue = Queue()
     monkeypatch.setattr(writer, "RunQueueWait", lambda: queue)
-    desk = Desk(tmp_path, files=Busy()).quick()
-    assert desk.put(batch(entry(1)))
-    assert desk.disk.estimate.paused_until == 0.0, "the loop may write the next one, too"
-    assert desk.disk.times.seconds >= 2 * 2 * STALL_SECONDS, "the metrics tell what callers felt"
-    assert desk.indexes() == [1]
+    harness = StorageHarness(tmp_path, files=Busy()).quick()
+    assert harness.put(batch(entry(1)))
+    assert harness.disk.estimate.paused_until == 0.0, "the loop may write the next one, too"
+    assert harness.disk.times.seconds >= 2 * 2 * STALL_SECONDS, "the metrics tell what callers felt"
+    assert harness.indexes() == [1]
 
 
 def test_cpu_wait_time_is_read_where_the_kernel_reports_it(monkeypatch) -> None:
@@ -262,19 +262,19 @@ def test_keyboard_interrupt_is_not_treated_as_a_disk_failure(tmp_path) -> None:
                 signal.raise_signal(signal.SIGINT)
 
     files = Interrupted()
-    desk = Desk(tmp_path, files=files).quick()
+    harness = StorageHarness(tmp_path, files=files).quick()
 
     async def main() -> None:
         files.armed = True
-        assert desk.put(batch(entry(1), term=2))
-        assert desk.answers == [None, None]
+        assert harness.put(batch(entry(1), term=2))
+        assert harness.answers == [None, None]
         await trio.sleep_forever()  # trio brings it when it comes round
 
     with pytest.raises(KeyboardInterrupt):
         trio.run(main)
-    desk.put(batch(entry(2)))
-    assert desk.answers == [None] * 3
-    assert desk.indexes() == [1, 2]
+    harness.put(batch(entry(2)))
+    assert harness.answers == [None] * 3
+    assert harness.indexes() == [1, 2]
 
 
 def test_small_writes_rarely_preallocate_blocks(tmp_path) -> None:
@@ -286,8 +286,8 @@ def test_small_writes_rarely_preallocate_blocks(tmp_path) -> None:
                 ends.append(offset + len(data))
             super().write(fd, data, offset, sync=sync)
 
-    desk = Desk(tmp_path, files=Watched(), segment_bytes=100_000)
+    harness = StorageHarness(tmp_path, files=Watched(), segment_bytes=100_000)
     for index in range(1, 221):
-        desk.put(batch(Entry(index, 1, EntryKind.NORMAL, b"x" * 500)))
+        harness.put(batch(Entry(index, 1, EntryKind.NORMAL, b"x" * 500)))
     assert ends == [65_536, 100_000, 65_536], "never beyond a segment, and anew in the next"
-    assert desk.indexes() == list(range(1, 221))
+    assert harness.indexes() == list(range(1, 221))

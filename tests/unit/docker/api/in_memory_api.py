@@ -19,7 +19,7 @@ from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 SELF = "h7x8vzgl1229e6lmu406qc7km"
 ACTIVE = HostStatus(
@@ -33,8 +33,10 @@ class InMemoryApi:
     ``refusal`` is the error with which a node that is not a manager answers swarm operations.
     """
 
-    def __init__(self, desk: Desk | None = None, *, refusal: SwarmError | None = None) -> None:
-        self.desk = desk or Desk()
+    def __init__(
+        self, desk: ControlHarness | None = None, *, refusal: SwarmError | None = None
+    ) -> None:
+        self.desk = desk or ControlHarness()
         self.refusal = refusal
         self.is_manager = isinstance(refusal, Unavailable)  # one that knows no leader
         self.status = ACTIVE

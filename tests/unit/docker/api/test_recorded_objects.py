@@ -27,7 +27,7 @@ from pyswarm.node.manager import NO_LEADER
 from recorded import replay
 from recorded.replay import RECORDS, Replay, problems
 from unit.docker.api.in_memory_api import SELF, InMemoryApi
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 PATHS = ("/services", "/tasks", "/nodes", "/secrets", "/configs", "/networks")
 PATH = re.compile(r"/v1\.41(/\w+)")
@@ -59,7 +59,7 @@ def asking(api: InMemoryApi) -> replay.Ask:
 
 
 def test_errors_on_a_manager_match_the_recording() -> None:
-    desk = Desk()
+    desk = ControlHarness()
     for number, (node, is_manager) in enumerate(NODES.items(), 1):
         desk.node(node, manager=number if is_manager else 0)
     wanted = records("leader of healthy swarm", "node-4 is a ready worker", "single manager")

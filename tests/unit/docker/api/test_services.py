@@ -12,7 +12,7 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateService
 from unit.docker.api.in_memory_api import InMemoryApi
 from unit.docker.api.test_tasks import task_of
-from unit.node.control_harness import Desk
+from unit.node.control_harness import ControlHarness
 
 
 def body(name: str = "web", **fields: Any) -> dict[str, Any]:
@@ -326,7 +326,7 @@ def test_a_name_server_must_be_an_address(
 
 
 def test_a_share_of_a_generic_resource_is_a_label_that_survives_an_update() -> None:
-    api = InMemoryApi(Desk(format=FORMAT))
+    api = InMemoryApi(ControlHarness(format=FORMAT))
     labels = {"pyswarm.scheduling.share.gpu": "0.25"}
     api.post("/services/create", body(Labels=labels))
     shown = api.get("/services/web")
