@@ -69,7 +69,7 @@ from pyswarm.runtime.network import Network
 from pyswarm.runtime.recovery import RestartOptions
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaveError
+from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
@@ -300,7 +300,7 @@ class Host:
                 try:
                     with trio.CancelScope(shield=True):
                         await sdk.leave(member, force=force)
-                except ManagerLeaveError as refused:
+                except ManagerLeaves as refused:
                     raise LeaveRefused(str(refused), hint=refused.hint) from None
             elif not force and self._state is HostState.LOCKED:
                 raise LeaveRefused(LEAVING_LOCKED)

@@ -83,7 +83,7 @@ def listening(
             for connection in psutil.Process(pid).net_connections(
                 "tcp" if protocol == "tcp" else "udp"
             ):
-                waits = connection.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
-                if waits and connection.laddr and not connection.raddr:
+                is_listening = connection.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
+                if is_listening and connection.laddr and not connection.raddr:
                     addresses[connection.laddr.ip, connection.laddr.port] = None
     return list(addresses)

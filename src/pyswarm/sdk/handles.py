@@ -35,8 +35,8 @@ async def retry_on_conflict(
     errors: tuple[type[SwarmError], ...] = (OutOfSequence,),
     tries: int = CHANGE_ATTEMPTS,
 ) -> V:
-    """Return ``await once()``. Retry while it raises one of ``errors``, which indicate a concurrent
-    change."""
+    """Return ``await attempt()``. Retry while it raises one of ``errors``, which indicate a
+    concurrent change."""
     for _ in range(tries - 1):
         try:
             return await attempt()
@@ -138,7 +138,7 @@ class Handles(list[H]):
     """A list of handles, which a notebook shows as a table."""
 
     def _repr_html_(self) -> str:
-        rows = [obj._cells() for obj in self]
+        rows = [handle._cells() for handle in self]
         return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
 
 

@@ -28,7 +28,7 @@ from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import TlsEndpoint, connection, endpoint, joining
 from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
-from pyswarm.sdk.backends.local.departure import ManagerLeaveError
+from pyswarm.sdk.backends.local.departure import ManagerLeaves
 from swarms import WAIT_S, executor, until
 
 
@@ -179,12 +179,12 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
 
 async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
     async with managers(None, None) as (leader, second):
-        with pytest.raises(ManagerLeaveError, match="leaves 1 managers out of 2"):
+        with pytest.raises(ManagerLeaves, match="leaves 1 managers out of 2"):
             await second.leave()
         await second.leave(force=True)
         await until(lambda: seats(leader) == 1)
         assert await second.wait_stopped() == "left"
-        with pytest.raises(ManagerLeaveError, match="Removing the last manager erases all current"):
+        with pytest.raises(ManagerLeaves, match="Removing the last manager erases all current"):
             await leader.leave()
         await leader.configs.create("still-served", b"x")
 

@@ -45,8 +45,8 @@ class Response:
     headers: tuple[tuple[str, str], ...] = ()
 
 
-DONE = Response(200, content_type="")
-GONE = Response(204, content_type="")
+EMPTY_OK = Response(200, content_type="")
+NO_CONTENT = Response(204, content_type="")
 
 
 @frozen
@@ -66,8 +66,10 @@ class Streamed:
 
 
 Conversation: TypeAlias = Generator[Any, Any, Response | Streamed]
+"""A running handler: it yields operations, receives their results, and returns the response."""
+
 Handler: TypeAlias = Callable[..., Conversation]
-"""``handler(request, *path_parameters)``."""
+"""A generator function that is called as ``handler(request, *path_parameters)``."""
 
 
 @frozen

@@ -28,7 +28,14 @@ from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.host_operations import NEVER_JOINED, HostRefusal, HostState, HostStatus
 from pyswarm.docker.api.local import AttachedNetworks, Containers
 from pyswarm.docker.api.lookup import labels_match, parse_flag, sorted_by_id
-from pyswarm.docker.api.messages import GONE, ApiVersion, Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.messages import (
+    NO_CONTENT,
+    ApiVersion,
+    Conversation,
+    HttpRequest,
+    Response,
+    Route,
+)
 from pyswarm.docker.api.network_view import (
     is_attached,
     show_attached_network_row,
@@ -374,7 +381,7 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
     if chosen.scope != SCOPE:
         raise Refused(403, f"{chosen.name} is a pre-defined network and cannot be removed")
     yield Submit(RemoveNetwork(chosen.id))
-    return GONE
+    return NO_CONTENT
 
 
 def prune(request: HttpRequest) -> Conversation:

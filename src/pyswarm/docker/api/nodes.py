@@ -10,7 +10,7 @@ from pyswarm.docker.api.convert.shapes import NODE_SPEC
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, is_true, version_of
 from pyswarm.docker.api.lookup import find, labels_match, lookup_query, matches_prefix, sorted_by_id
-from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.operations import LiveState, Read, Submit
 from pyswarm.docker.api.rendering import array
 from pyswarm.model import Membership, Node, NodeState, Role
@@ -90,14 +90,14 @@ def update(request: HttpRequest, reference: str) -> Conversation:
         return UpdateNode(node.id, version, spec)
 
     yield Submit((yield Read(question)))
-    return DONE
+    return EMPTY_OK
 
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove a node; one that is not down needs ``force``."""
     node: Node = yield Read(lookup_query("node", reference))
     yield Submit(RemoveNode(node.id, is_true(request.param("force"))))
-    return DONE
+    return EMPTY_OK
 
 
 ROUTES: tuple[Route, ...] = (

@@ -25,8 +25,8 @@ from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, version_of
 from pyswarm.docker.api.lookup import find, labels_match, lookup_query, sorted_by_id
 from pyswarm.docker.api.messages import (
-    DONE,
-    GONE,
+    EMPTY_OK,
+    NO_CONTENT,
     Conversation,
     Handler,
     HttpRequest,
@@ -214,7 +214,7 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     payload = yield from _seal_payload(body.data("Data"))
     if body.text("Name") == current.spec.name and _has_same_payload(payload, current.payload):
         yield Submit(form.update(current.id, version, body.map("Labels")))
-        return DONE
+        return EMPTY_OK
     spec = form.spec_of(body)
     is_current = spec.name == current.spec.name and version == current.version
     other = (yield from _find_version(spec, payload)) if is_current else None
@@ -223,7 +223,7 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
             400, "rpc error: code = InvalidArgument desc = only updates to Labels are allowed"
         )
     yield Submit(form.update(other.id, other.version, spec.labels, spec.name))
-    return DONE
+    return EMPTY_OK
 
 
 def _has_same_payload(payload: Sealed | None, current: Sealed | None) -> bool:
@@ -235,7 +235,7 @@ def remove(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     """Remove an unused secret or config."""
     current = yield Read(lookup_query(kind, reference))
     yield Submit(FORMS[kind].remove(current.id))
-    return GONE
+    return NO_CONTENT
 
 
 def _routes(kind: Kind, listing: Handler, inspecting: Handler) -> tuple[Route, ...]:

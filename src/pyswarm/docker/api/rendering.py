@@ -84,7 +84,7 @@ class RenderCache:
         self._bytes = 0
 
     def of(self, obj: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
-        """Return the cached ``fragment(render(thing, *arguments))``; arguments are hashable."""
+        """Return the cached ``fragment(render(obj, *arguments))``; arguments are hashable."""
         key = (id(obj), render, *arguments)
         entry = self._entries.get(key)
         if entry is not None and entry[0] is obj:

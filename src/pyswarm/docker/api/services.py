@@ -31,7 +31,7 @@ from pyswarm.docker.api.lookup import (
     parse_flag,
     sorted_by_id,
 )
-from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.names import free_name
 from pyswarm.docker.api.networks import LOCAL_ONLY
 from pyswarm.docker.api.operations import LiveState, PrepareSpec, Read, Submit
@@ -289,7 +289,7 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove a service, which shuts its tasks down."""
     service: Service = yield Read(lookup_query("service", reference))
     yield Submit(RemoveService(service.id))
-    return DONE
+    return EMPTY_OK
 
 
 ROUTES: tuple[Route, ...] = (

@@ -17,7 +17,7 @@ from pyswarm.docker.api.host_operations import (
     LeaveSwarm,
     UnlockSwarm,
 )
-from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.operations import ChangeSwarm, HostOperation, LiveState, Read, ShowUnlockKey
 from pyswarm.docker.api.rendering import format_time, json_response
 from pyswarm.docker.api.swarm_spec import SPEC, given_settings, spec_from, spec_json
@@ -151,19 +151,19 @@ def join(request: HttpRequest) -> Conversation:
             availability=_availability(body),
         ),
     )
-    return DONE
+    return EMPTY_OK
 
 
 def leave(request: HttpRequest) -> Conversation:
     """Leave the swarm; a manager needs ``force``."""
     yield HostOperation("leave", LeaveSwarm(is_true(request.param("force"))))
-    return DONE
+    return EMPTY_OK
 
 
 def unlock(request: HttpRequest) -> Conversation:
     body = decode(request, UNLOCK)
     yield HostOperation("unlock", UnlockSwarm(body.get("UnlockKey", "")))
-    return DONE
+    return EMPTY_OK
 
 
 # -- inspection
@@ -227,7 +227,7 @@ def update(request: HttpRequest) -> Conversation:
         yield Read(lambda *_: None)  # raises first if this node cannot manage the swarm
         raise
     yield ChangeSwarm(version, spec, worker, manager, key)
-    return DONE
+    return EMPTY_OK
 
 
 def _rotation(request: HttpRequest, name: str) -> bool:

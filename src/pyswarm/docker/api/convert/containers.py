@@ -87,11 +87,11 @@ def container_of(data: GoStruct, pids: int) -> ContainerSpec:
         mounts=data.converted("Mounts", mount_of),
         secrets=data.converted("Secrets", _secret_of),
         stop_grace_period=seconds_or_none(data.given("StopGracePeriod")),
-        healthcheck=HEALTH.of(data.pointer("Healthcheck")),
-        dns=DNS.of(data.pointer("DNSConfig")),
+        healthcheck=HEALTH.from_pointer(data.pointer("Healthcheck")),
+        dns=DNS.from_pointer(data.pointer("DNSConfig")),
         isolation=isolation if isolation in ISOLATIONS else "",
         pids_limit=pids,
-        ulimits=data.converted("Ulimits", ULIMIT.made),
+        ulimits=data.converted("Ulimits", ULIMIT.from_struct),
     )
 
 
@@ -206,7 +206,7 @@ def _privileges_of(data: GoStruct | None) -> Privileges | None:
     seccomp, apparmor = data.pointer("Seccomp"), data.pointer("AppArmor")
     return Privileges(
         credential_spec=_credentials_of(data.pointer("CredentialSpec")),
-        selinux_context=SELINUX.of(data.pointer("SELinuxContext")),
+        selinux_context=SELINUX.from_pointer(data.pointer("SELinuxContext")),
         seccomp_mode=seccomp.text("Mode") if seccomp is not None else "",
         seccomp_profile=seccomp.data("Profile") if seccomp is not None else b"",
         apparmor_mode=apparmor.text("Mode") if apparmor is not None else "",

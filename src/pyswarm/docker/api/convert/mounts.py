@@ -95,7 +95,7 @@ def _type_of(word: str) -> MountType:
 
 
 def _bind_of(data: GoStruct | None) -> BindOptions | None:
-    options = BIND.of(data)
+    options = BIND.from_pointer(data)
     if options is None:
         return None
     propagation = options.propagation.lower()

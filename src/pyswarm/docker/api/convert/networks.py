@@ -53,7 +53,7 @@ def network_spec_of(data: GoStruct) -> NetworkSpec:
 def _ipam_of(data: GoStruct | None) -> IPAMOptions:
     if data is None:
         return IPAMOptions()
-    configs = tuple(RANGE.made(config) for config in data.each("Config"))
+    configs = tuple(RANGE.from_struct(config) for config in data.each("Config"))
     return IPAMOptions(data.text("Driver") or IPAM_DRIVER, configs, data.map("Options"))
 
 

@@ -188,11 +188,11 @@ class StructMapping(Generic[T]):
         ]
         self._zeros = {field.name: _ZEROS[field.type] for field in required}
 
-    def of(self, data: GoStruct | None) -> T | None:
+    def from_pointer(self, data: GoStruct | None) -> T | None:
         """Convert a decoded struct by pointer; None if it is missing."""
-        return None if data is None else self.made(data)
+        return None if data is None else self.from_struct(data)
 
-    def made(self, data: GoStruct) -> T:
+    def from_struct(self, data: GoStruct) -> T:
         """Convert a decoded struct; fields that it lacks have their zero values."""
         values = self._zeros | data.plain(self._names)
         for name in self._durations:

@@ -89,7 +89,7 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
         restart=_restart_of(restart),
         placement=placement,
         log_driver=log_driver_of(data.pointer("LogDriver")),
-        networks=tuple(map(ATTACHMENT.made, data.each("Networks") or networks)),
+        networks=tuple(map(ATTACHMENT.from_struct, data.each("Networks") or networks)),
         force_update=data.number("ForceUpdate"),
         given=tuple(empty_parts),
     )

@@ -14,7 +14,7 @@ import attrs
 
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, is_true
-from pyswarm.docker.api.messages import DONE, HttpRequest, Response
+from pyswarm.docker.api.messages import EMPTY_OK, HttpRequest, Response
 from pyswarm.docker.api.rendering import json_response
 from pyswarm.docker.api.usage import SUMMARIES_SINCE, with_summaries
 from pyswarm.docker.api.versions import MAX_VERSION
@@ -285,7 +285,7 @@ class CombinedRoutes:
         is_connect = call.parts[-1] == "connect"
         change = self.standalone.connect if is_connect else self.standalone.disconnect
         if await change(reference, call.json()):
-            return DONE
+            return EMPTY_OK
         network = self.standalone.wiring.swarm_network(reference)
         if network is None:
             return await call.to_engine()

@@ -36,7 +36,7 @@ LEAVING_STOPPED_MANAGER = LEAVING_MANAGER + NOT_ACTIVE + LOST_CONSENSUS
 lose."""
 
 
-class ManagerLeaveError(FailedPrecondition):
+class ManagerLeaves(FailedPrecondition):
     """A manager was asked to leave without ``force``. The message says what would be lost."""
 
     def __init__(self, message: str) -> None:
@@ -48,11 +48,11 @@ async def leave(node: RunningNode, *, force: bool) -> None:
     """Leave the swarm and stop the node.
 
     A manager leaves only with ``force``, and is demoted first while there is another manager.
-    Raises ``ManagerLeaveError``.
+    Raises ``ManagerLeaves``.
     """
     if (manager := node.machine.manager) is not None:
         if not force:
-            raise ManagerLeaveError(_leave_warning(node))
+            raise ManagerLeaves(_leave_warning(node))
         if any(id != manager.replica.id for id in manager.replica.configuration.voters):
             await _demote_self(node)
     await node.call(Leave())
