@@ -41,8 +41,8 @@ from pyswarm.model.objects import Service
 from pyswarm.model.objects import Swarm
 from pyswarm.model.objects import Task
 from pyswarm.model.objects import TaskStatus
-from pyswarm.model.progress import JobStatus
-from pyswarm.model.progress import UpdateStatus
+from pyswarm.model.objects import JobStatus
+from pyswarm.model.objects import UpdateStatus
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ConfigSpec

@@ -55,6 +55,7 @@ MODULES = {
     "model.given": "model.specs",
     "model.hostports": "model.host_ports",
     "model.ownsettings": "model.label_settings",
+    "model.progress": "model.objects",
     "model.stepnotes": "model.step_notes",
     "model.texts": "model.strings",
     "model.fastcopy": "model.codegen",

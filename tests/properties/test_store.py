@@ -126,12 +126,12 @@ class _World:
         self.leader = Store()
         self.follower = Store()
         self.watch = self.follower.watch()
-        self.settled: Naive = {kind: {} for kind in KINDS}
-        self.seen: Naive = _copy(self.settled)
+        self.committed: Naive = {kind: {} for kind in KINDS}
+        self.seen: Naive = _copy(self.committed)
         self.begin()
 
     def begin(self) -> None:
-        self.naive = _copy(self.settled)
+        self.naive = _copy(self.committed)
         version = self.leader.version + 1 + self.leader.version % 2
         self.tx = self.leader.begin(version, 1000.0 + version)
         self.savepoints: list[tuple[Any, Naive]] = []
@@ -205,22 +205,22 @@ class _World:
         del self.naive[kind][id]
 
     def commit(self, *, restore: bool) -> None:
-        before = _copy(self.settled)
+        before = _copy(self.committed)
         net = self.tx.changes()
         data = self.leader.encode(self.tx)
         installed = self.leader.install(self.tx)
         applied = self.follower.apply(self.tx.version, data)
         assert installed == applied and installed.changes == net
-        self.settled = self.naive
-        check_net(installed.changes, before, self.settled)
+        self.committed = self.naive
+        check_net(installed.changes, before, self.committed)
         check_same(self.leader, self.follower)
-        check_questions(self.leader, self.settled)
-        check_questions(self.follower, self.settled)
+        check_questions(self.leader, self.committed)
+        check_questions(self.follower, self.committed)
         check_watch(self, installed)
         if restore:
             restored = Store.restore(self.follower.snapshot().chunks())
             check_same(self.follower, restored)
-            check_questions(restored, self.settled)
+            check_questions(restored, self.committed)
             self.follower, self.watch = restored, restored.watch()
         check_shared(self.leader, self.follower)
         self.begin()

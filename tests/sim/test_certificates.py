@@ -139,6 +139,6 @@ def test_accepting_an_expired_certificate_is_reported(
     monkeypatch.setattr(one.world, "believes", lambda host, sender: True)
     one.world.start(host)
     one.world.run(600.0)
-    workload._was_heard(host)
+    workload._check_rejected_and_rejoin(host)
     one._check_store()
     assert "node-5 was heard" in invariants(one)["expiry"]

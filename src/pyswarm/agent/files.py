@@ -16,7 +16,7 @@ from pyswarm.model.references import (
     CONFIGS_ROOT,
     SECRETS_ROOT,
     Reference,
-    named,
+    reference_parts,
     references,
     target_path,
 )
@@ -63,7 +63,7 @@ class Dependencies:
         files = [
             self._file(reference, task.id)
             for reference in references(task.spec)
-            if named(reference).file
+            if reference_parts(reference).file
         ]
         return (*files, *self._credentials(task.id))
 
@@ -74,7 +74,7 @@ class Dependencies:
             yield FileSource("registry", task_id, "", "", found.payload)
 
     def _file(self, ref: Reference, task_id: str) -> FileSource:
-        kind, id, name, file = named(ref)
+        kind, id, name, file = reference_parts(ref)
         found = self.find(kind, id, task_id)
         path = target_path(SECRETS_ROOT if kind == "secret" else CONFIGS_ROOT, file)
         if path == "/":

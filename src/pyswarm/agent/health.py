@@ -72,7 +72,11 @@ def probe_failure(code: int, output: str) -> str:
 
     Of the output, only the last line is kept, where programs put the reason, without control codes.
     """
-    lines = [one for line in TERMINAL_CODES.sub("", output).splitlines() if (one := line.strip())]
+    lines = [
+        stripped
+        for line in TERMINAL_CODES.sub("", output).splitlines()
+        if (stripped := line.strip())
+    ]
     description = "".join(
         character if character.isprintable() else " " for character in "".join(lines[-1:])
     )

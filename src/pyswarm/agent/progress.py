@@ -75,7 +75,7 @@ def after_step(status: TaskStatus, step: Step) -> TaskStatus:
     return replace(status, state=step.to, message=step.message, err="")
 
 
-def exit_error(exited: Exited) -> str:
+def exit_error_text(exited: Exited) -> str:
     """Return Swarm's error text for a task that ended with an error."""
     return f"task: non-zero exit ({exited.code})" + (f": {exited.reason}" if exited.reason else "")
 
@@ -90,7 +90,7 @@ def after_operation(status: TaskStatus, step: Step, result: Started | Exited | N
             ports=result.ports,
         )
     if isinstance(result, Exited) and result.code != 0:
-        err, message = exit_error(result), status.message
+        err, message = exit_error_text(result), status.message
         if message == UNHEALTHY:
             message = STEPS[TaskState.STARTING].message  # the last good step
         message = with_note(message, result.note)

@@ -161,7 +161,7 @@ class Session:
         self.remotes.replace(message.managers or [manager])
         self.remotes.observe(manager.addr, GOOD)
         self.phase, self.id, self.node = Phase.OPEN, message.session_id, message.node
-        self.trust, self.networks = self.trust.told(message.trust), message.networks
+        self.trust, self.networks = self.trust.newer(message.trust), message.networks
         self.reason = ""
         was_missed = self.outage.warning is not None
         self.outage.reset()
@@ -217,7 +217,7 @@ class Session:
         if not self.is_open or message.session_id != self.id or message.number <= self._changes:
             return
         self.node, self._changes = message.node, message.number
-        self.trust, self.networks = self.trust.told(message.trust), message.networks
+        self.trust, self.networks = self.trust.newer(message.trust), message.networks
         if message.managers:
             self.remotes.replace(message.managers)
 

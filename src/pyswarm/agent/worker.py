@@ -149,8 +149,8 @@ class Worker:
         self.dependencies.update(message)
         gone = list(message.removed_tasks)
         if message.full:
-            here = {task.id: task for task in message.tasks}
-            gone = [id for id in self._tasks if id not in here]
+            assigned = {task.id: task for task in message.tasks}
+            gone = [id for id in self._tasks if id not in assigned]
         for id in gone:
             self._remove(id, out)
         for task in message.tasks:

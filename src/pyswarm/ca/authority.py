@@ -94,14 +94,14 @@ def _same(one: Rotation, other: Rotation) -> bool:
 
 def _with_rotation(state: RootCAState, rotation: Rotation, entropy: Entropy) -> RootRotation:
     target, fips = rotation.target, JoinToken.parse(state.worker_token).fips
-    then = initial_state(target, fips=fips, entropy=entropy)
+    next_state = initial_state(target, fips=fips, entropy=entropy)
     return RootRotation(
-        cert=then.cert,
-        key=then.key,
+        cert=next_state.cert,
+        key=next_state.key,
         cross_signed=rotation.cross_signed_pem,
-        digest=then.digest,
-        issuer_subject=then.issuer_subject,
-        issuer_public_key=then.issuer_public_key,
-        worker_token=then.worker_token,
-        manager_token=then.manager_token,
+        digest=next_state.digest,
+        issuer_subject=next_state.issuer_subject,
+        issuer_public_key=next_state.issuer_public_key,
+        worker_token=next_state.worker_token,
+        manager_token=next_state.manager_token,
     )

@@ -67,8 +67,8 @@ def decide_rotation(
             raise InvalidArgument(
                 "if a signing CA key is provided, the signing CA cert must also be provided"
             )
-        begun = _begin(current, None, b"", now, entropy) if force else running
-        return current, begun
+        rotation = _begin(current, None, b"", now, entropy) if force else running
+        return current, rotation
     desired = check_desired_root(cert_pem, key_pem, now)
     if _same_certificate(desired, current):
         return _with_key(current, key_pem), None
@@ -99,9 +99,9 @@ def _begin(
 def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) -> None:
     """Check that nodes which trust ``current`` accept ``to`` by this cross-signed certificate."""
     bridge, *rest = load_bundle(cross_signed_pem)
-    is_one = not rest and is_ca(bridge) and Issuer.of(bridge) == to.issuer
+    is_valid_bridge = not rest and is_ca(bridge) and Issuer.of(bridge) == to.issuer
     if not (
-        is_one
+        is_valid_bridge
         and any(signed_by(bridge, certificate) for certificate in load_bundle(current.cert_pem))
     ):
         raise InvalidCertificate(

@@ -284,7 +284,7 @@ def print_tasks(
     """
     from pyswarm.model.backoff import retry_note
     from pyswarm.orchestrator.diagnosis import failed_before
-    from pyswarm.orchestrator.event_messages import describe_problem, label
+    from pyswarm.orchestrator.event_messages import describe_problem, short_task_name
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)
@@ -297,7 +297,7 @@ def print_tasks(
     rows = [
         {
             "id": task.id,
-            "name": label(task, nodes),
+            "name": short_task_name(task, nodes),
             "image": task.spec.container.image if task.spec.container else "",
             "node": nodes.get(task.node_id, ""),
             "desired": str(task.desired_state),

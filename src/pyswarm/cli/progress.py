@@ -29,9 +29,9 @@ from pyswarm.orchestrator.approval import is_paused_for_approval
 from pyswarm.orchestrator.conditions import service_note
 from pyswarm.orchestrator.diagnosis import (
     describe_activity,
-    is_trouble,
-    latest,
-    place_of,
+    has_problem,
+    latest_task,
+    slot_identity,
     specific_reason,
     summarize,
 )
@@ -39,7 +39,7 @@ from pyswarm.orchestrator.event_messages import (
     describe_error,
     describe_problem,
     describe_task,
-    label,
+    short_task_name,
 )
 from pyswarm.orchestrator.task import is_job, is_unplaced
 
@@ -88,14 +88,14 @@ def diagnose(
     found = cluster.explain(task)
     if is_unplaced(task):
         return TaskProblem(
-            task.id, f"{label(task, nodes)} waits: {specific_reason(found) or task.err}"
+            task.id, f"{short_task_name(task, nodes)} waits: {specific_reason(found) or task.err}"
         )
     waiting = (
         one.start_after
         for one in tasks
-        if place_of(one) == place_of(task) and one.desired_state is TaskState.READY
+        if slot_identity(one) == slot_identity(task) and one.desired_state is TaskState.READY
     )
-    text = f"{label(task, nodes)} {describe_task(task, nodes)}: {describe_problem(task)}"
+    text = f"{short_task_name(task, nodes)} {describe_task(task, nodes)}: {describe_problem(task)}"
     return TaskProblem(task.id, text, found.last_lines, max(waiting, default=0.0))
 
 
@@ -152,8 +152,8 @@ class ServiceProgress:
         since = self._changed_at[service.id]
         if not summarize(service, tasks, time.time()).problem:
             since = max(since, self._began)
-        task = latest(
-            x for x in tasks if is_trouble(x) and (x.status_at >= since or is_unplaced(x))
+        task = latest_task(
+            x for x in tasks if has_problem(x) and (x.status_at >= since or is_unplaced(x))
         )
         if task is None:
             return None

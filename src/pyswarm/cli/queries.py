@@ -35,7 +35,7 @@ NAMES_SHOWN = 5  # of the tasks that share an explanation
 @JSON
 def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
     """Explain why a service is not running, or why its tasks are where they are."""
-    from pyswarm.orchestrator.event_messages import label
+    from pyswarm.orchestrator.event_messages import short_task_name
 
     with connected(control) as cluster:
         subject = service_or_task(cluster, reference).value
@@ -53,7 +53,7 @@ def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
             print_line(line)
     groups: dict[tuple[str, ...], list[str]] = {}
     for one in explanations:
-        name = label(tasks[one.task_id], nodes) if one.task_id in tasks else one.task_id
+        name = short_task_name(tasks[one.task_id], nodes) if one.task_id in tasks else one.task_id
         groups.setdefault(tuple(_placement_lines(one, rank)), []).append(name)
     for (head, *details), group in groups.items():
         more = f" and {len(group) - NAMES_SHOWN} more" if len(group) > NAMES_SHOWN else ""
@@ -68,10 +68,10 @@ def _problem_lines(
     """Return the lines that say what is wrong with a service or task, or that nothing is."""
     from pyswarm.cli.progress import diagnose
     from pyswarm.orchestrator.conditions import service_note
-    from pyswarm.orchestrator.diagnosis import is_trouble, latest, summarize
+    from pyswarm.orchestrator.diagnosis import has_problem, latest_task, summarize
     from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 
-    culprit, lines = latest(filter(is_trouble, tasks)), []
+    culprit, lines = latest_task(filter(has_problem, tasks)), []
     if isinstance(subject, Service):
         found = summarize(
             subject, tasks, time.time(), {x.id: x.value for x in cluster.nodes.list()}

@@ -137,12 +137,12 @@ def _worker_status(found: Status) -> list[str]:
 
 def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
     """Print the state of the swarm, and return its problems."""
-    from pyswarm.orchestrator.diagnosis import BEHIND
+    from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
 
     leader = next((one.hostname for one in found.managers if one.is_leader), None)
     nodes = [one.value for one in cluster.nodes.list(stale=leader is None)]
     services = list(_service_rows(cluster, nodes, stale=leader is None))
-    behind = [row for row in services if row["state"] in BEHIND]
+    behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
     problems = list(_node_problems(found, nodes))
     for row in behind:
         count = f"{row['running']} of {row['wanted']} tasks run" if row["wanted"] else ""
@@ -272,7 +272,7 @@ def list_tasks(
     """Print the tasks that match ``filters`` and belong to one of the named services or nodes,
     depending on ``kind``. Without names, the tasks of all of them are printed."""
     from pyswarm.model import TaskState
-    from pyswarm.orchestrator.diagnosis import last_failures, place_of
+    from pyswarm.orchestrator.diagnosis import last_failures, slot_identity
 
     if kind in filters:
         raise click.UsageError(f"--filter cannot select by {kind}, which the arguments do")
@@ -290,7 +290,9 @@ def list_tasks(
     live.sort(key=lambda task: (task.service_name, task.slot))
     failures = last_failures(tasks)
     why = {
-        task.id: failures.get(place_of(task), "") for task in live if task.state < TaskState.RUNNING
+        task.id: failures.get(slot_identity(task), "")
+        for task in live
+        if task.state < TaskState.RUNNING
     }
     print_tasks(live, nodes, as_json, why, quiet=quiet)
 

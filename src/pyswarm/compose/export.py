@@ -27,7 +27,7 @@ from pyswarm.model.differences import differences
 from pyswarm.model.images import ImageReference
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Config, Network, Node, Service
-from pyswarm.model.references import named, renamed, with_networks
+from pyswarm.model.references import reference_parts, with_id_and_name, with_networks
 from pyswarm.model.resources import NANO
 from pyswarm.model.shares import shares_as_labels
 from pyswarm.model.specs import (
@@ -261,7 +261,7 @@ class _Export:
         return key
 
     def _file(self, kind: str, reference: Any) -> ObjectUse:
-        name = named(reference).name
+        name = reference_parts(reference).name
         key = self._payload(kind, name)
         raw = {
             "source": key,
@@ -384,11 +384,16 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
 def _by_name(references: Iterable[Any]) -> tuple[Any, ...]:
     """Return references without ids, in the order of their files, with the file's name."""
     normalized = [
-        attrs.evolve(renamed(reference, "", named(reference).name), target=named(reference).file)
+        attrs.evolve(
+            with_id_and_name(reference, "", reference_parts(reference).name),
+            target=reference_parts(reference).file,
+        )
         for reference in references
     ]
     return tuple(
-        sorted(normalized, key=lambda reference: (reference.target, named(reference).name))
+        sorted(
+            normalized, key=lambda reference: (reference.target, reference_parts(reference).name)
+        )
     )
 
 

@@ -23,7 +23,7 @@ from pyswarm.compose.stack import External, Kind, Stack
 from pyswarm.compose.variables import Dialect
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.references import named, references
+from pyswarm.model.references import reference_parts, references
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ServiceSpec
 
@@ -218,7 +218,7 @@ def _external(specs: Iterable[ServiceSpec], shared: StackContext) -> Iterator[Ex
     used: set[tuple[Kind, str]] = set()
     for spec in specs:
         used |= {("network", network.target) for network in spec.task.networks}
-        used |= {(kind, name) for kind, _, name, _ in map(named, references(spec.task))}
+        used |= {(kind, name) for kind, _, name, _ in map(reference_parts, references(spec.task))}
     kinds: tuple[tuple[Kind, Mapping[str, SharedResource]], ...] = (
         ("network", shared.networks),
         ("secret", shared.secrets),

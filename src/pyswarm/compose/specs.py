@@ -21,7 +21,7 @@ from pyswarm.compose.stack import IMAGE, NAMESPACE
 from pyswarm.model.build import KEYWORDS, service_spec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.keyword_rules import environment
-from pyswarm.model.references import named
+from pyswarm.model.references import reference_parts
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
     LIMITS,
@@ -234,7 +234,7 @@ def _files(
         if target in references:
             use.entry.note(use.entry.refuse(f"another {kind} already has the target {target!r}"))
         references[target] = cls("", known[use.key].name, target, **more)
-    return sorted(references.values(), key=lambda reference: named(reference).name)
+    return sorted(references.values(), key=lambda reference: reference_parts(reference).name)
 
 
 def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:

@@ -377,7 +377,7 @@ class Dispatcher:
     def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
         """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
         found = [view.network(attachment.network_id) for attachment in node.attachments]
-        return (*[one for one in found if one is not None], *self._local_networks)
+        return (*[network for network in found if network is not None], *self._local_networks)
 
     def _current_trust(self, view: Reader) -> Trust:
         return attrs.evolve(self._trust, as_of=view.as_of)

@@ -187,8 +187,8 @@ class NetworkTable:
         found: dict[str, list[NetworkNews]] = {}
         for node_id, networks in moved.items():
             for id in networks:
-                is_there = node_id in self._nodes.get(id, {})
-                update = self.full_state(id, view) if is_there else NetworkNews(id, is_gone=True)
+                is_member = node_id in self._nodes.get(id, {})
+                update = self.full_state(id, view) if is_member else NetworkNews(id, is_gone=True)
                 found.setdefault(node_id, []).append(update)
         for id, keys in changed.items():
             difference: NetworkNews | None = None
@@ -288,7 +288,7 @@ def _networks(node: Node | None) -> list[str]:
 
 
 def _ids_of_kind(kind: str, keys: Iterable[Key]) -> list[str]:
-    return [id for one, id in keys if one == kind]
+    return [id for key_kind, id in keys if key_kind == kind]
 
 
 def _is_ingress(network: Network | None) -> bool:

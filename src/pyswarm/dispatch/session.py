@@ -17,7 +17,7 @@ from pyswarm.model import Config, Sealed, Secret, Task, TaskState
 from pyswarm.model.assignment_parts import PARTS_FORMAT, split
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.formats import FORMAT
-from pyswarm.model.references import named, references
+from pyswarm.model.references import reference_parts, references
 from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, Traffic
 from pyswarm.store import Reader
 
@@ -27,7 +27,7 @@ DependencyKey = tuple[str, str]
 
 def dependencies_of(task: Task) -> Iterator[DependencyKey]:
     """Yield the secrets, configs and credentials that the task's container refers to, in order."""
-    yield from (named(reference)[:2] for reference in references(task.spec))
+    yield from (reference_parts(reference)[:2] for reference in references(task.spec))
     if task.spec.container is not None and task.spec.container.registry_auth:
         yield "registry", task.id
 

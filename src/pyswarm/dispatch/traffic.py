@@ -119,5 +119,5 @@ def _has_moved(old: Node | None, new: Node | None) -> bool:
     """Return whether the tasks of a node are now reached at another address, or not at all."""
     if old is None or new is None:
         return True
-    is_described_anew = old.description is not new.description
-    return is_described_anew or traffic_addr(old) != traffic_addr(new)
+    has_new_description = old.description is not new.description
+    return has_new_description or traffic_addr(old) != traffic_addr(new)

@@ -173,7 +173,7 @@ class Composer:
         if not isinstance(key, ScalarNode):
             raise self._error(key, "a list or mapping cannot be a key")
         if key in parent.node:
-            first = next(one for one in parent.node if one == key)
+            first = next(existing for existing in parent.node if existing == key)
             problem = f"key {str(key)!r} is defined twice, first on line {first.line}"
             error = self._error(key, problem, "write both under one, or rename one")
             if self._note is None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pyswarm.agent import FileSource, TaskContext, TaskRejected
 from pyswarm.agent.context import parse_environment
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, named, target_path
+from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path
 from pyswarm.templating import TemplateError, expand_payload, task_context
 
 
@@ -21,8 +21,8 @@ def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:
     Raises :class:`TaskRejected`, naming the secret or config, for a template that fails.
     """
     container = context.container
-    secrets = [named(ref).file for ref in container.secrets]
-    configs = [named(ref).file for ref in container.configs if not ref.runtime]
+    secrets = [reference_parts(ref).file for ref in container.secrets]
+    configs = [reference_parts(ref).file for ref in container.configs if not ref.runtime]
     node = NodeDescription(context.hostname, context.platform)
     try:
         return expand_payload(

@@ -92,14 +92,14 @@ def _published(store: Store) -> dict[tuple[str, int], list[str]]:
 def _network_differences(
     received: _NodeView, table: NetworkTable, node: Node, store: Store
 ) -> Iterator[Violation]:
-    anew = NetworksView()
-    anew.learn(table.full(node, store), full=True)
-    wanted = overlay_rules(anew, node.id)
+    fresh_view = NetworksView()
+    fresh_view.learn(table.full(node, store), full=True)
+    wanted = overlay_rules(fresh_view, node.id)
     rules = {subject: found for subject, found in received.rules.items() if found}
-    if difference := _difference(rules, {one: found for one, found in wanted.items() if found}):
+    if difference := _difference(rules, {rule: found for rule, found in wanted.items() if found}):
         yield Violation("networks", f"{node.hostname} has {difference}")
     for (network_id, kind, id), found in rules.items():
-        balances = [one for one in found if isinstance(one, Balance)]
+        balances = [rule for rule in found if isinstance(rule, Balance)]
         tasks = store.tasks_of_service(id) if kind == "service" else ()
         serving = sorted(
             [

@@ -61,9 +61,9 @@ def _check_sticky(
     view: Reader, commit: Commit, service: Service, task: Task
 ) -> Iterator[Violation]:
     before = next((change.old for change in commit.changes if change.id == service.id), service)
-    homes = before.slot_nodes if before is not None and before.spec is service.spec else ()
-    home = homes[task.slot - 1] if 0 < task.slot <= len(homes) else ""
-    if home and home != task.node_id and view.node(home) is not None:
+    slot_nodes = before.slot_nodes if before is not None and before.spec is service.spec else ()
+    slot_node = slot_nodes[task.slot - 1] if 0 < task.slot <= len(slot_nodes) else ""
+    if slot_node and slot_node != task.node_id and view.node(slot_node) is not None:
         yield Violation("sticky slots", f"{task.name} did not return to its node")
 
 

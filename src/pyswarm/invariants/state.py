@@ -211,10 +211,10 @@ def _check_reservations(view: Reader) -> Iterator[Violation]:
             total[1] += reserved.memory_bytes
     for node_id, (nano_cpus, memory_bytes) in promised.items():
         node = view.node(node_id)
-        has = node.description.resources if node is not None and node.description else None
-        if has is None:
+        capacity = node.description.resources if node is not None and node.description else None
+        if capacity is None:
             continue
-        if nano_cpus > has.nano_cpus > 0 or memory_bytes > has.memory_bytes > 0:
+        if nano_cpus > capacity.nano_cpus > 0 or memory_bytes > capacity.memory_bytes > 0:
             yield Violation("reservations", f"node {node_id} is over-committed")
 
 
@@ -277,9 +277,9 @@ def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):
-                beside = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
+                siblings = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
                 may_stay = node.state is not NodeState.DOWN and task.state is TaskState.RUNNING
-                stays = may_stay and any(map(is_unplaceable, beside))
+                stays = may_stay and any(map(is_unplaceable, siblings))
                 if task.service_id and task.desired_state <= TaskState.RUNNING and not stays:
                     yield Violation("lost nodes", f"task {task.name} stays on {node.hostname}")
 
@@ -322,9 +322,11 @@ def check_rebuilt_reconcilers(
 def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:
     """Compare the addresses in use with those that the store's objects have."""
     return [
-        Violation("leases", f"{one.used()} addresses are in use, {fresh.used()} have a holder")
-        for one, fresh in zip(live, rebuilt, strict=True)
-        if isinstance(one, Allocator) and one.used() != fresh.used()
+        Violation(
+            "leases", f"{reconciler.used()} addresses are in use, {fresh.used()} have a holder"
+        )
+        for reconciler, fresh in zip(live, rebuilt, strict=True)
+        if isinstance(reconciler, Allocator) and reconciler.used() != fresh.used()
     ]
 
 

@@ -109,8 +109,8 @@ class UpdatesRespectSettings:
         if config is None or config.order is not UpdateOrder.START_FIRST:
             return
         is_stopped = old.desired_state <= TaskState.RUNNING < new.desired_state
-        ran = old.state is TaskState.RUNNING and new.state is TaskState.RUNNING
-        if not (is_stopped and ran and change.because.code == "update-old-task"):
+        was_running = old.state is TaskState.RUNNING and new.state is TaskState.RUNNING
+        if not (is_stopped and was_running and change.because.code == "update-old-task"):
             return
         others = self._slots[_slot(new)].values()
         if not any(t.id != new.id and t.state is TaskState.RUNNING for t in others):
@@ -128,8 +128,8 @@ def _update_settings(service: Service | None) -> UpdateConfig | None:
     state = service.update_status.state
     if state not in _UNDER_WAY:
         return None
-    back = state is UpdateState.ROLLBACK_STARTED
-    return (service.spec.rollback if back else service.spec.update) or UpdateConfig()
+    rolls_back = state is UpdateState.ROLLBACK_STARTED
+    return (service.spec.rollback if rolls_back else service.spec.update) or UpdateConfig()
 
 
 def _is_coming_up(task: Task, service: Service) -> bool:
@@ -170,9 +170,9 @@ class SecretsReachOnlyTheirNodes:
         return ()
 
     def _check(self, addr: str, message: Assignments) -> Iterator[Violation]:
-        may = {key for task in message.tasks for key in visible_payloads(task)}
+        visible = {key for task in message.tasks for key in visible_payloads(task)}
         for dependency in message.dependencies:
-            if (dependency.kind, dependency.id) not in may:
+            if (dependency.kind, dependency.id) not in visible:
                 yield Violation("secrets", f"{dependency.kind} {dependency.name} went to {addr}")
 
 
@@ -197,9 +197,9 @@ def _check_payloads_deleted(
 ) -> Iterator[Violation]:
     """Check that nodes have deleted the payloads that none of their tasks may see."""
     for node_id, keys in held:
-        may = {key for task in view.tasks_of_node(node_id) for key in visible_payloads(task)}
+        visible = {key for task in view.tasks_of_node(node_id) for key in visible_payloads(task)}
         for kind, id in keys:
-            if (kind, id) not in may:
+            if (kind, id) not in visible:
                 yield Violation("secrets", f"node {node_id} still has {kind} {id}")
 
 
@@ -210,12 +210,12 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
         if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
             continue
         policy = service.spec.task.restart
-        most = policy.max_attempts + 1 if policy is not None and policy.max_attempts else limit
+        maximum = policy.max_attempts + 1 if policy is not None and policy.max_attempts else limit
         slots: dict[Slot, int] = {}
         for task in view.tasks_of_service(service.id):
             slots[_slot(task)] = slots.get(_slot(task), 0) + 1
         for slot, count in slots.items():
-            if count > max(most, 1):
+            if count > max(maximum, 1):
                 yield Violation(
                     "history", f"{service.spec.name}: slot {slot[1] or slot[2]} keeps {count} tasks"
                 )

@@ -64,7 +64,11 @@ class Subnet:
             offset = self._offset(gateway)
         else:
             least = 1 if self._size > 2 else 0
-            begin = (one for one in (low, low + 1) if one < high and one not in self._fixed)
+            begin = (
+                candidate
+                for candidate in (low, low + 1)
+                if candidate < high and candidate not in self._fixed
+            )
             offset = next(begin, least)
         if offset in self._fixed:
             raise AddressInUse(gateway or "", self.cidr)

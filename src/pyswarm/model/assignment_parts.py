@@ -75,13 +75,13 @@ def join_parts(parts: Sequence[Assignments]) -> Assignments:
     for part in parts:
         for update in part.networks:
             networks.setdefault(update.network_id, []).append(update)
-    whole: Assignments = attrs.evolve(
+    joined: Assignments = attrs.evolve(
         _concatenated(parts),
         more=False,
         traffic=_concatenated(traffic) if traffic else None,
         networks=tuple(map(_concatenated, networks.values())),
     )
-    return whole
+    return joined
 
 
 def _owners(message: Assignments) -> Iterator[Any]:

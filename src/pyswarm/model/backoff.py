@@ -42,8 +42,8 @@ def failures_in_row(task: Task) -> int:
     """Return how many tasks failed in a row, up to this ended one; 0 if it did not fail, or if its
     restart policy has a delay."""
     policy = task.spec.restart
-    is_off = policy is not None and policy.delay is not None
-    if is_off or task.state not in (TaskState.FAILED, TaskState.REJECTED):
+    has_fixed_delay = policy is not None and policy.delay is not None
+    if has_fixed_delay or task.state not in (TaskState.FAILED, TaskState.REJECTED):
         return 0
     is_steady = task.running_at and task.status_at - task.running_at >= STEADY_S
     return 1 if is_steady else task.failed_before + 1

@@ -34,7 +34,7 @@ from pyswarm.model.build import (
 )
 from pyswarm.model.keyword_rules import config, environment, network, reference, secret
 from pyswarm.model.parse import check_port_count, parse_mount, parse_ports, parse_preference
-from pyswarm.model.references import named, renamed
+from pyswarm.model.references import reference_parts, with_id_and_name
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path, value_at, with_values
@@ -267,7 +267,7 @@ def _removed_mount(item: Any) -> str:
 def _removed_name(item: Any) -> str:
     """Return the name of a secret or config, from a name, an object or a handle."""
     if isinstance(item, (SecretReference, ConfigReference)):
-        return named(item).name
+        return reference_parts(item).name
     if isinstance(item, str):
         return trimmed(item)
     return str(reference(item)[1])
@@ -372,7 +372,7 @@ def _references(kind: str, parse: Callable[[Any], object]) -> ListOption:
         kind,
         f"{kind}s",
         _one(parse),
-        lambda ref: named(ref).name,
+        lambda ref: reference_parts(ref).name,
         _removed_name,
         is_value=False,
         replaces=False,
@@ -394,10 +394,10 @@ def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
     forms = {key: content for key, content in options.items() if key in ChangeForms.__annotations__}
     plain = {key: content for key, content in options.items() if key not in forms}
     for key in forms:
-        whole = LIST_OPTIONS[_name(key)].keyword
-        if whole in plain:
+        whole_keyword = LIST_OPTIONS[_name(key)].keyword
+        if whole_keyword in plain:
             raise InvalidArgument(
-                f"{whole} and {key} contradict each other",
+                f"{whole_keyword} and {key} contradict each other",
                 hint="pass either the whole list, or the entries to add and remove",
             )
     return plain, forms
@@ -508,7 +508,9 @@ def _is_same_reference(item: Any, key: Any, present: list[Any]) -> bool:
 
 def _normalized_reference(ref: Any, name: str) -> Any:
     """Return a reference without its id, and with its default target filled in."""
-    return attrs.evolve(renamed(ref, "", named(ref).name), target=ref.target or name)
+    return attrs.evolve(
+        with_id_and_name(ref, "", reference_parts(ref).name), target=ref.target or name
+    )
 
 
 def _current_entries(spec: ServiceSpec, form: ListOption) -> list[Any]:

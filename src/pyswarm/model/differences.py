@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm.exports import exported_by
-from pyswarm.model.references import named
+from pyswarm.model.references import reference_parts
 from pyswarm.model.specs import (
     ConfigReference,
     Mount,
@@ -120,7 +120,7 @@ def _entries(path: str, old: dict[str, str], new: dict[str, str]) -> Iterator[Di
 KEYS: dict[type, Callable[[Any], Any]] = {
     PortConfig: lambda port: (port.target_port, port.protocol),
     Mount: lambda mount: mount.target,
-    SecretReference: lambda secret: named(secret).file,
+    SecretReference: lambda secret: reference_parts(secret).file,
     ConfigReference: lambda config: config.target or config.config_name,
     NetworkAttachmentConfig: lambda network: network.target,
 }
@@ -165,7 +165,7 @@ def format_value(value: Any) -> str:
     if isinstance(value, Mount):
         return f"{value.source}:{value.target}{':ro' if value.read_only else ''}"
     if isinstance(value, (SecretReference, ConfigReference)):
-        return f"{named(value).name} as {value.target or named(value).name}"
+        return f"{reference_parts(value).name} as {value.target or reference_parts(value).name}"
     if isinstance(value, NetworkAttachmentConfig):
         return value.target
     if isinstance(value, float) and value.is_integer():

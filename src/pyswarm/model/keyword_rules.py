@@ -146,16 +146,16 @@ def secret(ref: Any) -> SecretReference:
     """Build a secret reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
     if isinstance(ref, SecretReference):
         return ref
-    id, name, more = reference(ref)
-    return SecretReference(id, name, **more)
+    id, name, fields = reference(ref)
+    return SecretReference(id, name, **fields)
 
 
 def config(ref: Any) -> ConfigReference:
     """Build a config reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
     if isinstance(ref, ConfigReference):
         return ref
-    id, name, more = reference(ref)
-    return ConfigReference(id, name, **more)
+    id, name, fields = reference(ref)
+    return ConfigReference(id, name, **fields)
 
 
 def reference(ref: Any) -> tuple[str, str, dict[str, Any]]:
@@ -166,8 +166,8 @@ def reference(ref: Any) -> tuple[str, str, dict[str, Any]]:
             return "", ref, {}
         ref = parse_reference(ref)
     if isinstance(ref, Mapping):
-        more = dict(ref)
-        return more.pop("id", ""), more.pop("source", more.pop("name", "")), more
+        fields = dict(ref)
+        return fields.pop("id", ""), fields.pop("source", fields.pop("name", "")), fields
     obj = _object(ref)
     return obj.id, obj.spec.name, {}
 

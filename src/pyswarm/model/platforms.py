@@ -54,8 +54,8 @@ def can_run(machine: Platform, wanted: Platform) -> bool:
     architecture, variant = parse_architecture(machine.architecture)
     wanted_architecture, oldest = parse_architecture(wanted.architecture)
     if wanted_architecture != architecture:
-        also, newest = ALSO_RUNS.get(architecture, ("", ()))
-        return wanted_architecture == also and oldest <= newest
+        compatible, newest = ALSO_RUNS.get(architecture, ("", ()))
+        return wanted_architecture == compatible and oldest <= newest
     return oldest <= (variant or PLAIN_VARIANTS.get(architecture, ()))
 
 

@@ -39,7 +39,7 @@ class ReferenceParts(NamedTuple):
     file: str
 
 
-def named(reference: Reference) -> ReferenceParts:
+def reference_parts(reference: Reference) -> ReferenceParts:
     """Return the object that ``reference`` names, and the file that the task gets."""
     target = reference.target
     if isinstance(reference, SecretReference):
@@ -49,9 +49,9 @@ def named(reference: Reference) -> ReferenceParts:
     return ReferenceParts("config", id, name, "" if reference.runtime else target or name)
 
 
-def renamed(reference: Any, id: str, name: str) -> Any:
+def with_id_and_name(reference: Any, id: str, name: str) -> Any:
     """Return ``reference`` with this id and name. Its target file stays the same."""
-    kind, _, old, file = named(reference)
+    kind, _, old, file = reference_parts(reference)
     target = reference.target if name == old else file
     return attrs.evolve(reference, target=target, **{f"{kind}_id": id, f"{kind}_name": name})
 
@@ -109,8 +109,8 @@ def with_names(spec: TaskSpec, name_of: NameOf) -> TaskSpec:
     stay the same."""
 
     def change(reference: Reference) -> Reference:
-        kind, id, name, _ = named(reference)
-        found: Reference = renamed(reference, id, name_of(kind, id) or name)
+        kind, id, name, _ = reference_parts(reference)
+        found: Reference = with_id_and_name(reference, id, name_of(kind, id) or name)
         return found
 
     return with_references(spec, change)
@@ -118,7 +118,7 @@ def with_names(spec: TaskSpec, name_of: NameOf) -> TaskSpec:
 
 def names_in(spec: TaskSpec) -> dict[tuple[str, str], str]:
     """Return the names in the references of ``spec``, by kind and id."""
-    return {(kind, id): name for kind, id, name, _ in map(named, references(spec))}
+    return {(kind, id): name for kind, id, name, _ in map(reference_parts, references(spec))}
 
 
 # -- rules, with SwarmKit's messages in its order (controlapi/service.go)
@@ -134,7 +134,7 @@ def check_files(kind: str, references: Iterable[Reference]) -> None:
     config may, since their roots differ."""
     name_by_file: dict[str, str] = {}
     for reference in references:
-        _, id, name, file = named(reference)
+        _, id, name, file = reference_parts(reference)
         if not id or not name:
             raise InvalidArgument(f"malformed {kind} reference")
         if not file:

@@ -33,8 +33,8 @@ def stamped(value: T, version: int, created_at: float, updated_at: float) -> T:
     new.created_at = created_at
     new.updated_at = updated_at
     set_class(new, cls)
-    made: T = new
-    return made
+    result: T = new
+    return result
 
 
 def replace(value: T, **changes: object) -> T:
@@ -50,8 +50,8 @@ def replace(value: T, **changes: object) -> T:
     for name, field in changes.items():
         setattr(new, name, field)
     set_class(new, cls)
-    made: T = new
-    return made
+    result: T = new
+    return result
 
 
 _comparers: dict[type, Callable[[Any, Any], bool]] = {}

@@ -100,9 +100,9 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
     fields = _five_fields(cron).split()
     if len(cron) > LENGTH_MAX or len(fields) != len(FIELDS):
         names = ", ".join(name for name, _ in FIELDS)
-        many = len(fields) if len(cron) <= LENGTH_MAX else f"{len(cron)} characters"
+        amount = len(fields) if len(cron) <= LENGTH_MAX else f"{len(cron)} characters"
         raise InvalidArgument(
-            f"schedule {cron[:LENGTH_MAX]!r}: expected five fields ({names}), not {many}",
+            f"schedule {cron[:LENGTH_MAX]!r}: expected five fields ({names}), not {amount}",
             hint="every 15 minutes is */15 * * * *",
         )
     for place, (text, (name, range_)) in enumerate(zip(fields, FIELDS, strict=True)):

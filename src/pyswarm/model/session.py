@@ -48,10 +48,12 @@ class Trust:
     removed: tuple[str, ...] = ()
     as_of: tuple[float, int] = (0.0, 0)
 
-    def told(self, news: Trust) -> Trust:
+    def newer(self, news: Trust) -> Trust:
         """Return the newer of this value and ``news``, because a deposed leader's message may
         arrive late."""
         return news if news.as_of >= self.as_of else self
+
+    told = newer  # the name in earlier releases
 
 
 @value

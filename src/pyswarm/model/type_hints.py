@@ -65,7 +65,9 @@ def _inherited_hints(hint: Any) -> dict[str, Any]:
         hints |= _inherited_hints(bases.get(base, base))
     names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
     local = {name: member for name, member in vars(cls).items() if isinstance(member, type)}
-    local |= {one.__name__: one for one in (cls, *getattr(cls, "__type_params__", ()))}
+    local |= {
+        argument.__name__: argument for argument in (cls, *getattr(cls, "__type_params__", ()))
+    }
     for name, annotation in inspect.get_annotations(cls, **_ANNOTATION_OPTIONS).items():
         hints[name] = evaluate(annotation, names, local)
     return {name: substitute(annotation, bound) for name, annotation in hints.items()}

@@ -273,16 +273,16 @@ class WrongKindError(Exception):
 
 
 def _wrong_type_error(
-    where: str, content: Any, wrong: WrongKindError, *, is_shown: bool
+    where: str, content: Any, error: WrongKindError, *, is_shown: bool
 ) -> InvalidArgument:
     details = {"field": where}
-    for index in wrong.indexes:
+    for index in error.indexes:
         where, content = f"{where}[{index}]", content[index]
-    text = f"{where} must be {wrong.wanted}"
+    text = f"{where} must be {error.wanted}"
     if is_shown:
         details["value"] = repr(content)[:SHOWN_CHARACTERS_MAX]
         text += f", not {details['value']}"
-    return InvalidArgument(wrong.sentence or text, details=details)
+    return InvalidArgument(error.sentence or text, details=details)
 
 
 # -- converters for annotations

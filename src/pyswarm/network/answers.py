@@ -108,18 +108,18 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     port, _, rest = name.partition(".")
     protocol, _, service = rest.partition(".")
     records: list[Record] = []
-    more: list[Record] = []
+    additional: list[Record] = []
     found = names.find(asker.networks, service.removeprefix(TASKS))
     for holder in found:
         if not isinstance(holder.member_or_service, NetworkService):
             continue
-        for one in holder.member_or_service.ports:
-            is_meant = port in (f"_{one.name.lower()}", f"_{one.target_port}")
-            if is_meant and protocol == f"_{one.protocol}":
+        for port_config in holder.member_or_service.ports:
+            is_match = port in (f"_{port_config.name.lower()}", f"_{port_config.target_port}")
+            if is_match and protocol == f"_{port_config.protocol}":
                 for target, at in _targets(holder, service):
-                    records.append(Record(name, "SRV", target, one.target_port))
-                    more += _addresses(asker, target, [at])
-    return Answer(tuple(records), tuple(more)) if found else None
+                    records.append(Record(name, "SRV", target, port_config.target_port))
+                    additional += _addresses(asker, target, [at])
+    return Answer(tuple(records), tuple(additional)) if found else None
 
 
 def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:

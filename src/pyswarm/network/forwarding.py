@@ -87,8 +87,12 @@ def target_port(backend: Backend, port: PortConfig) -> int:
     While a service's published ports change, some of its tasks still have the old ones. A task that
     has this published port serves it at its own target port, any other at the same target port.
     """
-    own = [one for one in backend.ports if one.protocol is port.protocol]
-    for one in own:
-        if one.published_port == port.published_port:
-            return one.target_port
-    return port.target_port if any(one.target_port == port.target_port for one in own) else 0
+    own = [port_config for port_config in backend.ports if port_config.protocol is port.protocol]
+    for port_config in own:
+        if port_config.published_port == port.published_port:
+            return port_config.target_port
+    return (
+        port.target_port
+        if any(port_config.target_port == port.target_port for port_config in own)
+        else 0
+    )

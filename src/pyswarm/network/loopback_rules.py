@@ -83,10 +83,10 @@ def _rules(
 ) -> dict[LoopbackListener, Forward]:
     found: dict[Port, list[Target]] = {}
     for task in tasks:
-        for one in task.ports if task.takes_traffic else ():
-            if not forwarded_only or is_forwarded(one):
-                port = Port(str(one.protocol), one.target_port)
-                target = Target(task.id, task.node_id, task.addr, one.target_port)
+        for port_config in task.ports if task.takes_traffic else ():
+            if not forwarded_only or is_forwarded(port_config):
+                port = Port(str(port_config.protocol), port_config.target_port)
+                target = Target(task.id, task.node_id, task.addr, port_config.target_port)
                 found.setdefault(port, []).append(target)
     local = loopback_of(view.network, address)
     return {

@@ -78,8 +78,8 @@ class Names:
         """Return the owners of ``name`` (in lower case) on the first of ``networks`` that knows it;
         ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
-        having = (self._owners_of(id, name) for id in networks)
-        found = next((subjects for subjects in having if subjects), ())
+        candidates = (self._owners_of(id, name) for id in networks)
+        found = next((subjects for subjects in candidates if subjects), ())
         if not found:
             for id in networks:
                 network = self.view.networks.get(id)
@@ -115,8 +115,8 @@ class Names:
         network = self.view.networks.get(network_id)
         if network is None or kind not in ("service", "member"):
             return None
-        who = network.services.get(id) if kind == "service" else network.members.get(id)
-        return NameOwner(network, who) if who is not None else None
+        owner = network.services.get(id) if kind == "service" else network.members.get(id)
+        return NameOwner(network, owner) if owner is not None else None
 
     def _put(self, subject: Subject, names: tuple[str, ...]) -> None:
         old = self._of.get(subject, ())
@@ -124,9 +124,9 @@ class Names:
             return
         index = self._index.setdefault(subject[0], {})
         for name in old:
-            having = index[name]
-            del having[subject]
-            if not having:
+            subjects = index[name]
+            del subjects[subject]
+            if not subjects:
                 del index[name]
         for name in names:
             index.setdefault(name, {})[subject] = None
@@ -140,14 +140,14 @@ class Names:
 
 def _names_of(holder: NameOwner) -> tuple[str, ...]:
     """Return the owner's names, with the reverse names of its addresses."""
-    who = holder.member_or_service
-    if isinstance(who, NetworkService):
-        addresses: Sequence[str] = (who.address,) if who.address else ()
-    elif who.id == who.node_id or not who.takes_traffic:
+    owner = holder.member_or_service
+    if isinstance(owner, NetworkService):
+        addresses: Sequence[str] = (owner.address,) if owner.address else ()
+    elif owner.id == owner.node_id or not owner.takes_traffic:
         return ()  # a node's load balancer has no name
     else:
-        addresses = who.addresses
-    names = [name.lower().rstrip(".") for name in (who.name, *who.aliases)]
+        addresses = owner.addresses
+    names = [name.lower().rstrip(".") for name in (owner.name, *owner.aliases)]
     local = [loopback_of(holder.network.network, address) for address in addresses]
     names += [ip_address(address).reverse_pointer for address in (*addresses, *local) if address]
     return tuple(dict.fromkeys([name for name in names if name]))

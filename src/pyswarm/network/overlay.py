@@ -140,9 +140,9 @@ def difference(
     new: list[Rule] = []
     for subject, rules in wanted.items():
         before = there.get(subject, ())
-        maybe = (doubtful or {}).get(subject, ())
-        gone += [rule for rule in dict.fromkeys((*before, *maybe)) if rule not in rules]
-        new += [rule for rule in rules if rule not in before or maybe]
+        uncertain = (doubtful or {}).get(subject, ())
+        gone += [rule for rule in dict.fromkeys((*before, *uncertain)) if rule not in rules]
+        new += [rule for rule in rules if rule not in before or uncertain]
     if segments := {rule.network_id for rule in new if isinstance(rule, Segment)}:
         known = set(new)
         for subject, rules in {**there, **wanted}.items():

@@ -10,7 +10,7 @@ import attrs
 from pyswarm.errors import InvalidArgument, OutOfSequence, ResourceExhausted
 from pyswarm.model import ServiceSpec
 from pyswarm.model.limits import Limit
-from pyswarm.model.references import Reference, named, renamed, with_references
+from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references
 from pyswarm.model.requests import CreateObject, RemoveObject, Step, UpdateObject
 from pyswarm.node.objects import stored_name
 from pyswarm.raft.config import ENTRY_BYTES_MAX
@@ -60,9 +60,9 @@ def resolve_references(view: Reader, step: Step) -> Step:
     def found(reference: Reference) -> Any:
         """Add the id to a reference. A reference to a missing object is left unchanged, and is
         rejected later."""
-        kind, id, name, _ = named(reference)
+        kind, id, name, _ = reference_parts(reference)
         existing = None if id else view.by_name(kind, name)
-        return renamed(reference, existing.id, name) if existing is not None else reference
+        return with_id_and_name(reference, existing.id, name) if existing is not None else reference
 
     task = with_references(spec.task, found)
     changed: Any = attrs.evolve(spec, task=task)
@@ -75,8 +75,10 @@ def error_details(view: Reader, step: Step) -> dict[str, str]:
         return {"kind": "resource", "name": stored_name(step.kind, step.name)}
     if isinstance(step, UpdateObject | RemoveObject):
         return {"kind": "resource", "name": view.name_of("resource", step.id)}
-    word = type(step).__name__.rstrip("_").lower()
-    kind = next(one for one in ("network", "secret", "config", "service") if word.endswith(one))
+    class_name = type(step).__name__.rstrip("_").lower()
+    kind = next(
+        name for name in ("network", "secret", "config", "service") if class_name.endswith(name)
+    )
     spec = getattr(step, "spec", None)
     if spec is None:
         found = view.get(kind, getattr(step, "service_id", "") or getattr(step, "id", ""))

@@ -70,5 +70,5 @@ class Progress(Serializable):
     """Why the others have not."""
 
     def __str__(self) -> str:
-        more = f": {'; '.join(self.waiting)}" if self.waiting else ""
-        return f"{self.done} of {self.wanted} tasks{more}"
+        suffix = f": {'; '.join(self.waiting)}" if self.waiting else ""
+        return f"{self.done} of {self.wanted} tasks{suffix}"

@@ -15,7 +15,7 @@ from pyswarm.model.backoff import retry_note
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.conditions import service_note as service_note
-from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures, place_of
+from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures, slot_identity
 from pyswarm.orchestrator.event_messages import describe_problem
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.task import is_wanted, may_hold_node
@@ -52,7 +52,7 @@ def _explain_with_notes(
     failed."""
     found = explainer.explain(task)
     own = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
-    why = "" if task.state in FAILED else failures.get(place_of(task), "")
+    why = "" if task.state in FAILED else failures.get(slot_identity(task), "")
     notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
     return attrs.evolve(found, note="; ".join(notes), lacks=_attachment_problem(view, task))
 

@@ -27,8 +27,8 @@ def create_extension(tx: Transaction, request: CreateExtension, context: Context
     validate_name("extension", spec.name)
     if tx.by_name("extension", spec.name) is not None:
         raise AlreadyExists(f"extension {spec.name} already exists")
-    made = Extension(id=request.id or free_id(tx, "extension", context.rng), spec=spec)
-    written: Extension = tx.create(made, Reason("create-extension", (spec.name,)))
+    extension = Extension(id=request.id or free_id(tx, "extension", context.rng), spec=spec)
+    written: Extension = tx.create(extension, Reason("create-extension", (spec.name,)))
     return written
 
 
@@ -60,8 +60,8 @@ def create_resource(tx: Transaction, request: CreateResource, context: Context) 
         raise InvalidArgument(f"Kind {spec.kind} is not registered")
     if tx.by_name("resource", spec.name) is not None:
         raise AlreadyExists(f"A resource with name {spec.name} already exists")
-    made = Resource(id=request.id or free_id(tx, "resource", context.rng), spec=spec)
-    written: Resource = tx.create(made, Reason("create-resource", (spec.name,)))
+    resource = Resource(id=request.id or free_id(tx, "resource", context.rng), spec=spec)
+    written: Resource = tx.create(resource, Reason("create-resource", (spec.name,)))
     return written
 
 

@@ -437,10 +437,10 @@ class Leadership:
         return works
 
     def _status_report_work(self, dispatcher: Dispatcher) -> Iterable[Work]:
-        me = self._config.identity.node_id
+        own_id = self._config.identity.node_id
         reports = dispatcher.take_reports(TURN_CHANGES_MAX // 2, bytes_max=TURN_BYTES_MAX)
         for node_id, sequence, statuses in reports:
-            body = RecordStatuses(node_id, statuses, me)
+            body = RecordStatuses(node_id, statuses, own_id)
 
             def run(tx: Transaction, body: RecordStatuses = body) -> None:
                 control.run(tx, body, self._context)
@@ -666,7 +666,7 @@ def _ignore_outcome(value: Any, error: SwarmError | None) -> None:
 def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
     """Set nodes to *unknown* until they report. The scheduler continues using them, except for the
     managers that Raft has not heard from in this term."""
-    heard = [
+    answered = [
         follower.id
         for follower in replica.status().followers
         if follower.heard_ticks_ago is not None
@@ -675,7 +675,7 @@ def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Repli
         node = tx.node(node_id)
         if node is None or node.state in (NodeState.DOWN, NodeState.DISCONNECTED):
             continue
-        if node.manager is not None and node.manager.member_id not in (replica.id, *heard):
+        if node.manager is not None and node.manager.member_id not in (replica.id, *answered):
             message = SILENT_MANAGER_MESSAGE
         elif is_up(node) or node.message == SILENT_MANAGER_MESSAGE:
             message = RECONNECTING

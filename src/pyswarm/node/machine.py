@@ -535,7 +535,7 @@ class NodeMachine:
         if manager is not None:
             if manager.replica.removed:
                 self._leave_raft_group()
-            elif manager.replica.forgot:
+            elif manager.replica.has_outdated_disk:
                 self._halt("failed", manager.disk_lost_error)
                 return
         if node is None:

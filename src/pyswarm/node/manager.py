@@ -147,8 +147,10 @@ class Manager:
         is_new = log.hard_state == HardState() and log.snapshot is None and not log.entries
         if config.bootstrap is None or not is_new:
             return None
-        me = Member(log.member_id, True, member_context(config.identity.node_id, config.addr))
-        return Configuration((me,), log.member_id + 1)
+        own_member = Member(
+            log.member_id, True, member_context(config.identity.node_id, config.addr)
+        )
+        return Configuration((own_member,), log.member_id + 1)
 
     # -- inputs -----------------------------------------------------------------------------
 
@@ -344,7 +346,7 @@ class Manager:
     @property
     def disk_lost_error(self) -> DiskLost | None:
         """The error with which this member must stop if its log is an outdated copy, or None."""
-        if not self.replica.forgot:
+        if not self.replica.has_outdated_disk:
             return None
         return DiskLost(self.replica.id, is_copy=True, hint=REJOIN_HINT)
 

@@ -91,8 +91,8 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     spec = _checked_spec(
         ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels)
     )
-    made = Resource(free_id(tx, "resource", context.rng), spec, generation=1)
-    return tx.create(made, Reason("create-object", (spec.name,)))
+    resource = Resource(free_id(tx, "resource", context.rng), spec, generation=1)
+    return tx.create(resource, Reason("create-object", (spec.name,)))
 
 
 def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:
@@ -151,10 +151,10 @@ def adopt(tx: Transaction, mark: int, owner: str) -> None:
     Raises ``NotFound`` if it has created something and that object is gone.
     """
     for kind, old, new, because in tx.changes_since(mark):
-        if old is None and kind in OWNABLE_KINDS and (made := tx.get(kind, new.id)) is not None:
+        if old is None and kind in OWNABLE_KINDS and (created := tx.get(kind, new.id)) is not None:
             if not owner_exists(tx, owner):
-                raise NotFound(f"the object that would own {kind} {made.spec.name} was removed")
-            tx.change(made, because, owner=owner)
+                raise NotFound(f"the object that would own {kind} {created.spec.name} was removed")
+            tx.change(created, because, owner=owner)
 
 
 def _register(tx: Transaction, kind: str, context: Context) -> Extension:

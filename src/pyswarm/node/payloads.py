@@ -56,9 +56,11 @@ def _create(
         check_payload_size(kind, request.payload.length if request.payload else 0)
     cls: Any = Secret if isinstance(spec, SecretSpec) else Config
     id = free_id(tx, kind, context.rng)
-    made = cls(id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of)
+    created = cls(
+        id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of
+    )
     try:
-        written: Secret | Config = tx.create(made, Reason(f"create-{kind}", (spec.name,)))
+        written: Secret | Config = tx.create(created, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the conflict is in the name, since the id is new
         raise already_exists_error(kind, spec.name) from None
     return written

@@ -47,12 +47,12 @@ def predecessors(
         if (node := view.node(node_of_member(member).node_id)) is not None
         and node.should_be_manager
     ]
-    namesakes = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
+    same_named = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
     silence = {follower.id: follower.heard_ticks_ago for follower in replica.status().followers}
     heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
     found = []
     for member_id, addr, node in managers:
-        if addr != newcomer.addr and not (newcomer.hostname and namesakes == [node.id]):
+        if addr != newcomer.addr and not (newcomer.hostname and same_named == [node.id]):
             continue
         ticks = silence.get(member_id, 0)  # the leader is not among the followers
         if member_id not in replica.active_members():

@@ -324,12 +324,12 @@ def _with_current_names(
 ) -> ServiceSpec:
     """Return ``spec`` with the current names of the secrets and configs that an ``earlier`` spec
     has too, because their versions may have swapped names."""
-    stated = names_in(spec.task)
+    referenced = names_in(spec.task)
     known = [names_in(old.task).items() for old in earlier if old is not None]
 
     def name_of(kind: str, id: str) -> str:
-        name = stated[kind, id]
-        found = tx.get(kind, id) if any(((kind, id), name) in one for one in known) else None
+        name = referenced[kind, id]
+        found = tx.get(kind, id) if any(((kind, id), name) in names for names in known) else None
         return found.spec.name if found is not None else ""
 
     task = with_names(spec.task, name_of)

@@ -75,8 +75,8 @@ class StackChange(Serializable):
                 tasks = "a task" if count == 1 else f"{count} tasks"
                 yield f"{title}: {tasks} {verb if count == 1 else verb[:-1]} on {node}"
         if self.later:
-            where = ", ".join(dict.fromkeys(self.later))
-            yield f"{title}: {len(self.later)} more replaced after that, now on {where}"
+            node_names = ", ".join(dict.fromkeys(self.later))
+            yield f"{title}: {len(self.later)} more replaced after that, now on {node_names}"
         for reason, count in Counter(self.waits).items():
             yield f"{title}: {count} would find no node: {reason}"
 

@@ -11,7 +11,7 @@ import attrs
 from pyswarm.compose import Rules
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
-from pyswarm.model.references import named, renamed, with_references
+from pyswarm.model.references import reference_parts, with_id_and_name, with_references
 from pyswarm.model.validate import spec_errors
 from pyswarm.scheduler import Constraint
 from pyswarm.secretstore import check_name, check_payload_size
@@ -23,7 +23,9 @@ def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
     which it does not have yet."""
     task = with_references(
         spec.task,
-        lambda reference: renamed(reference, named(reference).name, named(reference).name),
+        lambda reference: with_id_and_name(
+            reference, reference_parts(reference).name, reference_parts(reference).name
+        ),
     )
     return spec_errors(attrs.evolve(spec, task=task), expand=check_container)
 

@@ -19,7 +19,13 @@ import attrs
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Replicated, Service, ServiceSpec
-from pyswarm.model.references import Reference, named, renamed, with_networks, with_references
+from pyswarm.model.references import (
+    Reference,
+    reference_parts,
+    with_id_and_name,
+    with_networks,
+    with_references,
+)
 from pyswarm.model.requests import (
     CreateConfig,
     CreateNetwork,
@@ -55,10 +61,10 @@ def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     steps = tuple(steps)
     gone = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
     return tuple(
-        back
+        inverse
         for step in steps
         if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_superseded(view, step, gone))
-        for back in _inverse_step(view, step)
+        for inverse in _inverse_step(view, step)
     )
 
 
@@ -95,8 +101,8 @@ def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
         if (config := view.config(step.id)) is not None:
             yield CreateConfig(config.spec, config.payload, version_of=config.version_of)
     elif step.__class__ in REMOVALS:
-        made: Any = step
-        yield REMOVALS[step.__class__](made.spec.name)
+        creation: Any = step
+        yield REMOVALS[step.__class__](creation.spec.name)
 
 
 def _with_network_names(view: Reader, spec: ServiceSpec) -> ServiceSpec:
@@ -202,9 +208,11 @@ def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
 
 def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
     """Return the steps of a rollback in a valid order, without those that would change nothing."""
-    made = [step for step in plan.steps if step.__class__ in REMOVALS and not _exists(view, step)]
+    creations = [
+        step for step in plan.steps if step.__class__ in REMOVALS and not _exists(view, step)
+    ]
     services = [change for step in plan.steps for change in _service_step(view, step)]
-    steps: list[Step] = [*made, *services]
+    steps: list[Step] = [*creations, *services]
     used = ids_in_use(view, steps)
     for step in plan.steps:
         if isinstance(step, RemoveNetwork | RemoveSecret | RemoveConfig):
@@ -241,9 +249,9 @@ def _with_current_ids(view: Reader, spec: ServiceSpec) -> ServiceSpec:
     the same request creates these again, under their names."""
 
     def change(reference: Reference) -> Any:
-        kind, id, name, _ = named(reference)
-        there = view.name_of(kind, id)
-        return renamed(reference, id if there else "", there or name)
+        kind, id, name, _ = reference_parts(reference)
+        current_name = view.name_of(kind, id)
+        return with_id_and_name(reference, id if current_name else "", current_name or name)
 
     spec = with_networks(spec, partial(id_or_name, view))
     return attrs.evolve(spec, task=with_references(spec.task, change))

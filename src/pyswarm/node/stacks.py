@@ -25,10 +25,10 @@ from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec,
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import (
     Reference,
-    named,
     names_in,
+    reference_parts,
     references,
-    renamed,
+    with_id_and_name,
     with_names,
     with_networks,
     with_references,
@@ -321,7 +321,7 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
 def referenced_ids(spec: TaskSpec) -> Iterator[str]:
     """Yield the ids of the networks, secrets and configs of a task's spec."""
     yield from (network.target for network in spec.networks)
-    yield from (named(reference).id for reference in references(spec))
+    yield from (reference_parts(reference).id for reference in references(spec))
 
 
 def with_chosen_versions(
@@ -331,11 +331,11 @@ def with_chosen_versions(
     ids of objects that exist already."""
 
     def change(reference: Reference) -> Any:
-        kind, _, name, _ = named(reference)
+        kind, _, name, _ = reference_parts(reference)
         if (choice := chosen.get((kind, name))) is not None:
             name = choice.name
         found = view.by_name(kind, name)
-        return renamed(reference, "" if found is None else found.id, name)
+        return with_id_and_name(reference, "" if found is None else found.id, name)
 
     spec = with_networks(spec, partial(id_or_name, view))
     return attrs.evolve(spec, task=with_references(spec.task, change))

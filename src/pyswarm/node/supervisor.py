@@ -129,8 +129,8 @@ class Supervisor:
 
     def _add(self, reconcilers: Reconcilers, cls: type[StoreReconciler], now: float) -> None:
         view = reconcilers.view_for(cls, self._store, now)
-        made = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
-        reconcilers.add(made, self._rngs[cls])
+        reconciler = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
+        reconcilers.add(reconciler, self._rngs[cls])
 
     def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, DecidedTurn]:
         reserve_for_reconcilers(tx)
@@ -166,8 +166,8 @@ class Supervisor:
             suspect, problem = yield from self._bisect(requests, suspects, outcome)
             error = ascii(problem)[:ERROR_CHARACTERS_MAX]
             self.set_aside[suspect], self._retries = error, 0
-            about = self._describe(suspect, requests)
-            self._out.observe("object.set-aside", "error", **about, error=error)
+            subject = self._describe(suspect, requests)
+            self._out.observe("object.set-aside", "error", **subject, error=error)
             found += 1
         return outcome
 

@@ -30,8 +30,8 @@ def create_volume(tx: Transaction, request: CreateVolume, context: Context) -> V
     _check_secrets(tx, spec)
     if tx.by_name("volume", spec.name) is not None:
         raise AlreadyExists(f"volume {spec.name} already exists")
-    made = Volume(id=request.id or free_id(tx, "volume", context.rng), spec=spec)
-    written: Volume = tx.create(made, Reason("create-volume", (spec.name,)))
+    volume = Volume(id=request.id or free_id(tx, "volume", context.rng), spec=spec)
+    written: Volume = tx.create(volume, Reason("create-volume", (spec.name,)))
     return written
 
 

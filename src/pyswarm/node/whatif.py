@@ -141,8 +141,8 @@ def hypotheses(
 ) -> tuple[Hypothesis, ...]:
     """Return all changes as one tuple, those given as keywords last. ``drain`` and ``lose`` take
     names of nodes or constraints."""
-    several = isinstance(change, Iterable) and not isinstance(change, str)
-    given: Any = change if several else [change]  # a string is refused later
+    is_iterable = isinstance(change, Iterable) and not isinstance(change, str)
+    given: Any = change if is_iterable else [change]  # a string is refused later
     found: list[Any] = list(given)
     for kind, values in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
         found += [kind(where=value) if _is_constraint(value) else kind(value) for value in values]
@@ -256,8 +256,8 @@ class Prediction:
         is_own: bool = True,
         admission: Admission = Admission(),
     ) -> None:
-        is_one = isinstance(changes, str) or not isinstance(changes, Sequence)
-        listed: Any = [changes] if is_one else changes
+        is_single = isinstance(changes, str) or not isinstance(changes, Sequence)
+        listed: Any = [changes] if is_single else changes
         self._preview = preview = Preview(store, now, rng, make_scheduler, admission)
         if not is_own:
             preview.settle()
@@ -269,8 +269,8 @@ class Prediction:
 
         preview.turn(apply_changes)
         self._leaving = tuple(_leaving(preview))
-        loses = any(isinstance(change, Lose) for change in listed)
-        self._warning = quorum_warning(preview.store.nodes()) if loses else ""
+        loses_nodes = any(isinstance(change, Lose) for change in listed)
+        self._warning = quorum_warning(preview.store.nodes()) if loses_nodes else ""
 
     def settle_in_steps(self) -> Iterator[None]:
         """Run the turns that follow, and pause before each one."""

@@ -165,11 +165,11 @@ class NetworkLeases:
         return subnets[-1].with_prefix(subnets[-1].allocate())
 
     def _subnet_of(self, address: str) -> Subnet:
-        every = [subnet for subnets in self._families.values() for subnet in subnets]
-        for subnet in every:
+        all_subnets = [subnet for subnets in self._families.values() for subnet in subnets]
+        for subnet in all_subnets:
             if contains(subnet, address):
                 return subnet
-        return every[0]  # allocating from it raises the error that names the address
+        return all_subnets[0]  # allocating from it raises the error that names the address
 
 
 def _search_from(subnets: Sequence[Subnet], last: Sequence[str]) -> None:

@@ -194,8 +194,10 @@ class Allocator:
             hint = "update the service to use a network that exists"
             raise NotFound(f"network {network_id or 'ingress'} not found", hint=hint)
         if awaits_subnets(network):
-            why = network.ipam_error or f"IPAM driver {network.spec.ipam.driver} has not answered"
-            raise NotFound(f"network {network.spec.name} has no subnet: {why}")
+            reason = (
+                network.ipam_error or f"IPAM driver {network.spec.ipam.driver} has not answered"
+            )
+            raise NotFound(f"network {network.spec.name} has no subnet: {reason}")
         if leases is None and is_managed(network):
             hint = "remove another network to free a subnet"
             raise NotFound(f"network {network.spec.name} has no subnet", hint=hint)

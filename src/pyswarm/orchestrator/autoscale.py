@@ -61,8 +61,8 @@ def by_cpu(target: float = 0.7) -> Rule:
             return None  # starting tasks do not take their share of the load yet
         if abs(share / target - 1) <= TOLERANCE:
             return None
-        why = f"tasks use {share:.0%} of their CPU, {target:.0%} is the target"
-        return ceil(load.running * share / target), why
+        reason = f"tasks use {share:.0%} of their CPU, {target:.0%} is the target"
+        return ceil(load.running * share / target), reason
 
     return rule
 
@@ -113,9 +113,9 @@ class ScalingLimits:
         ``since_change`` is the number of seconds since the last change. Raises ``InvalidArgument``
         for an answer that is not a number.
         """
-        count, why = answer if isinstance(answer, tuple) and len(answer) == 2 else (answer, "")
+        count, reason = answer if isinstance(answer, tuple) and len(answer) == 2 else (answer, "")
         if count is None:
-            count, why = load.replicas, ""
+            count, reason = load.replicas, ""
         is_number = isinstance(count, int) or (isinstance(count, float) and isfinite(count))
         if isinstance(count, bool) or not is_number:
             raise InvalidArgument(
@@ -126,7 +126,7 @@ class ScalingLimits:
         chosen = max(self.min, min(self.max, wanted))
         if chosen == load.replicas or since_change < self.cooldown:
             return None
-        why = str(why) or f"the rule returned {wanted}"
+        reason = str(reason) or f"the rule returned {wanted}"
         if chosen != wanted:
-            why += f", and {'max' if chosen == self.max else 'min'} is {chosen}"
-        return chosen, why[:REASON_MAX]
+            reason += f", and {'max' if chosen == self.max else 'min'} is {chosen}"
+        return chosen, reason[:REASON_MAX]

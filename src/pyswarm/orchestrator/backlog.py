@@ -50,9 +50,9 @@ class Backlog(Generic[K]):
         """Return the smallest key without removing it; None if there is none."""
         if self._unsorted:
             self._merge()
-        heap, noted = self._heap, self._keys
+        heap, keys = self._heap, self._keys
         while heap:
-            if heap[0] in noted:
+            if heap[0] in keys:
                 return heap[0]
             heappop(heap)
         return None

@@ -38,8 +38,8 @@ def _counts_as_started(task: Task, condition: str) -> bool:
         return True  # a job's task
     container = task.spec.container
     has_check = container is not None and container.healthcheck is not None
-    enough = TaskState.STARTING if condition == STARTED and has_check else TaskState.RUNNING
-    return is_wanted(task) and enough <= task.state <= TaskState.RUNNING
+    required_state = TaskState.STARTING if condition == STARTED and has_check else TaskState.RUNNING
+    return is_wanted(task) and required_state <= task.state <= TaskState.RUNNING
 
 
 def _completions(service: Service) -> int:

@@ -43,7 +43,7 @@ from pyswarm.orchestrator.event_messages import (
     describe_error,
     describe_problem,
     describe_task,
-    label,
+    short_task_name,
 )
 
 if TYPE_CHECKING:
@@ -51,12 +51,13 @@ if TYPE_CHECKING:
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
-BEHIND = ("failing", "incomplete")  # the results of `service_state` that fail a health check
+# The results of `service_state` that fail a health check.
+UNHEALTHY_STATES = ("failing", "incomplete")
 
 NEED = re.compile(r"(?:^|; )needs (.+?), ")  # in a filter's description of what a node lacks
 
-QUIET_MIN_S = 30.0
-QUIET_MAX_S = 600.0
+FAILURE_WINDOW_MIN_S = 30.0
+FAILURE_WINDOW_MAX_S = 600.0
 """A failure counts for twice the lifetime of the failed task, within these limits in seconds. So a
 service in a crash loop never looks healthy in between."""
 
@@ -120,10 +121,10 @@ def summarize(
         tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
     reported = [x for x in tasks if x.desired_state <= TaskState.COMPLETE and _is_serving(x)]
     serving = [task for task in reported if not _is_absent(nodes, task.node_id)]
-    slots = _slots(service, tasks)
+    slots = _task_per_slot(service, tasks)
     has_no_node = is_pinned(service) and not slots and not has_never_run(service)
     stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
-    wanted = _wanted(service, len(slots or stranded))
+    wanted = _wanted_count(service, len(slots or stranded))
     unfinished = [task for task in slots if not _has_completed(service, task)]
     completed = min(len(slots) - len(unfinished), wanted)
     is_completed = completed == wanted > 0
@@ -133,17 +134,17 @@ def summarize(
     else:
         is_short = len(serving) + completed < wanted
 
-    relevant, found = tasks, None if is_completed else trouble_of(tasks, service.spec_version)
+    relevant, found = tasks, None if is_completed else diagnose_tasks(tasks, service.spec_version)
     if found is not None and now >= found.until:
         relevant = _without_recovered(service, tasks, nodes) if is_short else ()
-        has_cause = any(map(is_trouble, relevant))
-        found = trouble_of(relevant, service.spec_version) if has_cause else None
-    last = latest(filter(is_trouble, relevant)) if found is not None else None
+        has_cause = any(map(has_problem, relevant))
+        found = diagnose_tasks(relevant, service.spec_version) if has_cause else None
+    last = latest_task(filter(has_problem, relevant)) if found is not None else None
     until = found.until if found is not None and now < found.until else 0.0
 
-    obstacle = _stopped_because(service)
+    obstacle = _stop_reason(service)
     if has_no_node and not obstacle:
-        obstacle = "all of its nodes are down" if stranded else _no_node_because(service, nodes)
+        obstacle = "all of its nodes are down" if stranded else _no_node_reason(service, nodes)
     if not obstacle and found is None:
         if len(serving) < len(reported):
             obstacle = "it has tasks on a node that is not ready"
@@ -227,7 +228,7 @@ def _slot_of(service: Service, task: Task) -> int | str:
     return task.node_id if is_pinned(service) else task.slot
 
 
-def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
+def _task_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
     """Return one task for each slot: the one that should run, or else the last one if it has ended
     on its own."""
     by_node, newest = is_pinned(service), dict[int | str, Task]()
@@ -267,7 +268,7 @@ def _first_overdue(
     task = min(missing, key=_start_deadline)
     node = nodes.get(task.node_id)
     hostnames = {node.id: node.hostname} if node is not None else {}
-    name, state = label(task, hostnames), describe_task(task, hostnames)
+    name, state = short_task_name(task, hostnames), describe_task(task, hostnames)
     if task.state is TaskState.RUNNING:
         cause = f"{name} has failed its health check"
     elif task.state > TaskState.RUNNING:
@@ -285,8 +286,8 @@ def _start_deadline(task: Task) -> float:
     if task.state >= TaskState.RUNNING:
         return 0.0
     # In a gang, an update creates the task early, and sets `start_after` when the old one stops.
-    began = task.start_after if task.origin is TaskOrigin.UPDATED else 0.0
-    return max(began, task.created_at) + _start_allowance(task)
+    started_at = task.start_after if task.origin is TaskOrigin.UPDATED else 0.0
+    return max(started_at, task.created_at) + _start_allowance(task)
 
 
 def _start_allowance(task: Task) -> float:
@@ -297,7 +298,7 @@ def _start_allowance(task: Task) -> float:
     return min(START_S + check.start_period + check.interval, START_MAX_S)
 
 
-def _no_node_because(service: Service, nodes: Mapping[str, Node]) -> str:
+def _no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
     """Return why a global service or job has a task on no node."""
     # It loads the scheduler, which commands rarely need.
     from pyswarm.orchestrator.fit import meets_constraints
@@ -311,8 +312,8 @@ def _no_node_because(service: Service, nodes: Mapping[str, Node]) -> str:
         return (
             f"no node meets its constraints: {listed}" if listed else "it has no task on any node"
         )
-    more = ", …" if len(refusals) > NODES_NAMED_MAX else ""
-    return f"no node takes its tasks: {', '.join(refusals[:NODES_NAMED_MAX])}{more}"
+    suffix = ", …" if len(refusals) > NODES_NAMED_MAX else ""
+    return f"no node takes its tasks: {', '.join(refusals[:NODES_NAMED_MAX])}{suffix}"
 
 
 def _refusal(node: Node, tolerations: tuple[str, ...]) -> str:
@@ -328,14 +329,14 @@ def _refusal(node: Node, tolerations: tuple[str, ...]) -> str:
     return f"{name} has the taint {taints[0]}" if taints else ""
 
 
-def _wanted(service: Service, slots: int) -> int:
+def _wanted_count(service: Service, slots: int) -> int:
     mode = service.spec.mode
     if isinstance(mode, ReplicatedJob):
         return mode.max_concurrent if mode.total_completions is None else mode.total_completions
     return mode.replicas if isinstance(mode, Replicated) else slots
 
 
-def _stopped_because(service: Service) -> str:
+def _stop_reason(service: Service) -> str:
     """Return why the swarm has stopped working on a service; "" if it has not."""
     update = service.update_status
     if service.set_aside:
@@ -350,21 +351,24 @@ def specific_reason(found: Explanation) -> str:
 
     Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
     """
-    rejected = [rejection for some in found.rejections.values() for rejection in some]
+    rejected = [rejection for group in found.rejections.values() for rejection in group]
     fewest = min((len(rejection.also) for rejection in rejected), default=0)
     closest = (
-        [rejection for rejection in some if len(rejection.also) == fewest]
-        for some in found.rejections.values()
+        [rejection for rejection in group if len(rejection.also) == fewest]
+        for group in found.rejections.values()
     )
-    return "; ".join(_lack(some, len(rejected)) for some in closest if some) or found.reason
+    return (
+        "; ".join(_describe_lack(group, len(rejected)) for group in closest if group)
+        or found.reason
+    )
 
 
-def _lack(rejected: list[Rejected], nodes: int) -> str:
+def _describe_lack(rejected: list[Rejected], nodes: int) -> str:
     """Describe what the nodes that one filter rejected lack."""
     needs = dict.fromkeys(" and ".join(NEED.findall(rejection.missing)) for rejection in rejected)
     if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
-        who = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
-        return f"needs {next(iter(needs))}, which {who}"
+        subject = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
+        return f"needs {next(iter(needs))}, which {subject}"
     from pyswarm.scheduler.explain import together  # commands load it only for a pending task
 
     first, *others = together(rejected)
@@ -375,16 +379,17 @@ def describe_activity(tasks: Collection[Task], nodes: Mapping[str, str]) -> str:
     """Describe a task that is stopping or starting; "" if there is none."""
     for task in tasks:
         if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
-            return f"{label(task, nodes)} is stopping on {nodes.get(task.node_id, 'its node')}"
+            node = nodes.get(task.node_id, "its node")
+            return f"{short_task_name(task, nodes)} is stopping on {node}"
     for task in tasks:
         is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
         if is_due and task.state < TaskState.RUNNING and not task.err:
-            text = f"{label(task, nodes)} {describe_task(task, nodes)}"
+            text = f"{short_task_name(task, nodes)} {describe_task(task, nodes)}"
             return ": ".join(filter(None, (text, describe_problem(task))))
     return ""
 
 
-def is_trouble(task: Task) -> bool:
+def has_problem(task: Task) -> bool:
     """Return whether a task failed, or waits for a reason that users should know."""
     is_waiting = task.state < TaskState.RUNNING and task.desired_state <= TaskState.COMPLETE
     return _has_failed(task) or (is_waiting and bool(task.err))
@@ -394,20 +399,20 @@ def _has_failed(task: Task) -> bool:
     return task.state in FAILED or exited_early(task)
 
 
-def latest(tasks: Iterable[Task]) -> Task | None:
+def latest_task(tasks: Iterable[Task]) -> Task | None:
     """Return the task whose state changed last."""
     return max(tasks, key=lambda task: task.status_at, default=None)
 
 
-def place_of(task: Task) -> tuple[str, int | str]:
+def slot_identity(task: Task) -> tuple[str, int | str]:
     """Return what a task shares with those before it: its service, and its slot or node."""
     return task.service_id, task.slot or task.node_id
 
 
 def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
-    """Return why the latest failed task of each slot or node failed, by :func:`place_of`."""
+    """Return why the latest failed task of each slot or node failed, by :func:`slot_identity`."""
     failed = sorted((task for task in tasks if _has_failed(task)), key=lambda task: task.status_at)
-    return {place_of(task): describe_problem(task) for task in failed}
+    return {slot_identity(task): describe_problem(task) for task in failed}
 
 
 def failed_before(retry: str, why: str) -> str:
@@ -415,21 +420,21 @@ def failed_before(retry: str, why: str) -> str:
     return f"{retry or 'failed before'}: {why}" if why else retry
 
 
-def trouble_of(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
+def diagnose_tasks(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
     """Return the latest problem of a service with these tasks; None if none has one.
 
     Failures under another spec than ``spec_version``, and those that a node caused, do not extend
     ``until``, so they count only while tasks are missing.
     """
-    troubled = [task for task in tasks if is_trouble(task)]
-    last = latest(troubled)
+    troubled = [task for task in tasks if has_problem(task)]
+    last = latest_task(troubled)
     if last is None:
         return _deleted_failure(tasks, spec_version)
     failed = [task for task in troubled if _has_failed(task) and task.spec_version == spec_version]
     places = {task.slot or task.node_id for task in failed}
     is_repeated = last in failed and len(failed) > len(places)
     own = filter(ended_by_itself, failed)
-    until = max((task.status_at + _quiet_s(task) for task in own), default=0.0)
+    until = max((task.status_at + _failure_window_s(task) for task in own), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 
 
@@ -447,9 +452,13 @@ def _deleted_failure(tasks: Iterable[Task], spec_version: int) -> Diagnosis | No
     if task is None:
         return None
     is_repeated = max(task.failed_before, len(task.failures)) > 1
-    until = max(task.created_at, task.start_after) + (STEADY_S if is_repeated else QUIET_MIN_S)
+    until = max(task.created_at, task.start_after) + (
+        STEADY_S if is_repeated else FAILURE_WINDOW_MIN_S
+    )
     return Diagnosis("a task failed; raise the task history limit to see why", is_repeated, until)
 
 
-def _quiet_s(failed: Task) -> float:
-    return min(max(2 * (failed.status_at - failed.created_at), QUIET_MIN_S), QUIET_MAX_S)
+def _failure_window_s(failed: Task) -> float:
+    return min(
+        max(2 * (failed.status_at - failed.created_at), FAILURE_WINDOW_MIN_S), FAILURE_WINDOW_MAX_S
+    )

@@ -81,7 +81,7 @@ def describe_problem(task: Task) -> str:
     """Describe why a task failed, or what it waits for; "" if it does neither."""
     note = split_note(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
-        return note or ("waits for its health check" if _is_checked(task) else "")
+        return note or ("waits for its health check" if _has_health_check(task) else "")
     if note and task.err.endswith(UNHEALTHY_REASON):
         return note
     if exited_early(task):
@@ -89,14 +89,14 @@ def describe_problem(task: Task) -> str:
     return describe_error(task.err)
 
 
-def _is_checked(task: Task) -> bool:
+def _has_health_check(task: Task) -> bool:
     """Return whether the service gives the task a health check; its image may have one too."""
     container = task.spec.container
     check = container.healthcheck if container is not None else None
     return check is not None and check.test[:1] not in ((), ("NONE",))
 
 
-def label(task: Task, nodes: Mapping[str, str]) -> str:
+def short_task_name(task: Task, nodes: Mapping[str, str]) -> str:
     """Return the short name of a task: ``web.3``, or ``web.node-2`` in a global service.
 
     ``nodes`` has the host names by id.
@@ -123,16 +123,18 @@ def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str
     """
     match new if new is not None else old:
         case Task():
-            return _of_task(old, new, because, nodes) if new is not None else ""
+            return _describe_task_change(old, new, because, nodes) if new is not None else ""
         case Service():
-            return _of_service(old, new)
+            return _describe_service_change(old, new)
         case Node():
-            return _of_node(old, new)
+            return _describe_node_change(old, new)
     return ""
 
 
-def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, str]) -> str:
-    name = label(new, nodes)
+def _describe_task_change(
+    old: Task | None, new: Task, because: Reason, nodes: Mapping[str, str]
+) -> str:
+    name = short_task_name(new, nodes)
     if old is None and because.code == "retry":
         return f"{name} {retry_note(new)}"
     if old is not None and old.state is new.state and old.err == new.err:
@@ -150,7 +152,7 @@ def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, s
     return f"{name} {describe_task(new, nodes)}{error}"
 
 
-def _of_service(old: Service | None, new: Service | None) -> str:
+def _describe_service_change(old: Service | None, new: Service | None) -> str:
     if new is None:
         return f"{old.spec.name} was removed" if old is not None else ""
     name = new.spec.name
@@ -166,7 +168,7 @@ def _of_service(old: Service | None, new: Service | None) -> str:
     return f"{name} was changed"
 
 
-def _of_node(old: Node | None, new: Node | None) -> str:
+def _describe_node_change(old: Node | None, new: Node | None) -> str:
     if new is None:
         return f"{old.hostname or old.id} was removed" if old is not None else ""
     name = new.hostname or new.id

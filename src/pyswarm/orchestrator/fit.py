@@ -49,10 +49,12 @@ def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:
     if not constraints or not on_neighbours(constraints):
         return True
     spec = service.spec
-    party = ConstrainedService(service.id, spec.name, spec.labels.get(NAMESPACE, ""), constraints)
+    constrained = ConstrainedService(
+        service.id, spec.name, spec.labels.get(NAMESPACE, ""), constraints
+    )
     held = [
         task
         for task in view.tasks_of_node(node.id)
         if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
     ]
-    return party.fits(node, held)
+    return constrained.fits(node, held)

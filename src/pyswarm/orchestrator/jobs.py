@@ -82,16 +82,16 @@ class Jobs:
             self._due.discard(due)
 
     def _on_service(self, old: Service | None, new: Service | None) -> None:
-        some = new if new is not None else old
-        assert some is not None
-        if not is_job(some):
+        task = new if new is not None else old
+        assert task is not None
+        if not is_job(task):
             return
         same = old is not None and new is not None and old.spec is new.spec
-        if same and old is not None and old.job_status == some.job_status:
+        if same and old is not None and old.job_status == task.job_status:
             return
-        self._runs.pop(some.id, None)
-        self._nodes.pop(some.id, None)
-        self._global.pop(some.id, None)
+        self._runs.pop(task.id, None)
+        self._nodes.pop(task.id, None)
+        self._global.pop(task.id, None)
         if new is not None:
             self._due.add(new.id)
             if isinstance(new.spec.mode, GlobalJob):

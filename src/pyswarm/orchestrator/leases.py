@@ -63,9 +63,9 @@ class Leases:
         An open transaction is followed from its start, since it may be rolled back to there.
         """
         self = cls()
-        settled = view.settled() if isinstance(view, Transaction) else view
+        committed = view.committed() if isinstance(view, Transaction) else view
         for kind in ("swarm", "network", "service"):
-            for obj in settled.all(kind):
+            for obj in committed.all(kind):
                 self._on_change(kind, None, obj)
         if isinstance(view, Transaction):
             self.follow(view)
@@ -193,10 +193,10 @@ class Leases:
         after = published_ports(new) if new is not None else ()
         if before == after:
             return
-        some = new if new is not None else old
-        who = (some.created_at, some.id)
-        self._published.move(who, before, after)
-        self._journal.note(self._published.move, who, after, before)
+        service = new if new is not None else old
+        service_key = (service.created_at, service.id)
+        self._published.move(service_key, before, after)
+        self._journal.note(self._published.move, service_key, after, before)
 
     def _lease(self, network: Network) -> None:
         if network.spec.ingress:

@@ -101,8 +101,8 @@ class Moves:
 
     def _check(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> None:
         service = tx.service(service_id)
-        noted = [tx.task(task_id) for task_id in self._leaving.pop(service_id, ())]
-        tasks = [task for task in noted if task is not None and is_wanted(task)]
+        tracked = [tx.task(task_id) for task_id in self._leaving.pop(service_id, ())]
+        tasks = [task for task in tracked if task is not None and is_wanted(task)]
         if service is None or not is_replicated(service) or not tasks:
             return
         for task in tasks:

@@ -91,11 +91,11 @@ def orphan_tasks(tx: Transaction, node_id: str, *, is_removed: bool) -> bool:
             continue
         if tx.room <= 0:
             return False
-        given_up = replace(
+        orphaned = replace(
             task,
             state=TaskState.ORPHANED,
             message=REMOVED_MESSAGE if is_removed else task.message,
             status_at=tx.now,
         )
-        tx.update(given_up, reason)
+        tx.update(orphaned, reason)
     return True

@@ -51,13 +51,13 @@ class OwnedObjects:
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Self:
         """Find the objects whose owner is gone."""
-        made = cls()
+        self = cls()
         for kind in OWNABLE_KINDS:
             for obj in view.all(kind):
                 if obj.owner and not owner_exists(view, obj.owner):
-                    name = made._ownerless[kind, obj.id] = obj.owner if "/" in obj.owner else ""
-                    made._is_due |= _is_removable(view, kind, obj) or bool(_new_owner(view, name))
-        return made
+                    name = self._ownerless[kind, obj.id] = obj.owner if "/" in obj.owner else ""
+                    self._is_due |= _is_removable(view, kind, obj) or bool(_new_owner(view, name))
+        return self
 
     def wake_at(self) -> float | None:
         """Return 0.0 if work is left for the next turn."""
@@ -84,64 +84,64 @@ class OwnedObjects:
         """Make one pass; return whether another one may find more."""
         mark = tx.mark()
         for (kind, id), name in list(self._ownerless.items()):
-            one, heir = tx.get(kind, id), _new_owner(tx, name)
-            if one is None:
+            obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
+            if obj is None:
                 del self._ownerless[kind, id]
-            elif heir is not None and heir.version < tx.version:
+            elif new_owner is not None and new_owner.version < tx.version:
                 continue  # its controller may have seen it already
-            elif _is_removable(tx, kind, one):
+            elif _is_removable(tx, kind, obj):
                 if tx.room <= 0:
                     self._is_due = True
                     return False
-                if one.version == tx.version:  # watches must see this turn's change first
+                if obj.version == tx.version:  # watches must see this turn's change first
                     self._is_due = True
                 else:
-                    self._remove(tx, kind, one)
+                    self._remove(tx, kind, obj)
         return tx.mark() != mark
 
-    def _remove(self, tx: Transaction, kind: str, one: Any) -> None:
-        reason = because("owner-removed", one.owner)
+    def _remove(self, tx: Transaction, kind: str, obj: Any) -> None:
+        reason = because("owner-removed", obj.owner)
         if kind != "resource":
-            tx.delete(kind, one.id, reason)
+            tx.delete(kind, obj.id, reason)
             return
-        discard(tx, one, reason)
-        if tx.get(kind, one.id) is None:
-            self._note(tx, one)
+        discard(tx, obj, reason)
+        if tx.get(kind, obj.id) is None:
+            self._note(tx, obj)
 
     def _transfer_ownership(self, tx: Transaction) -> None:
         """Transfer each object that has to stay to the new owner with the same name, or leave it
         for a future one."""
         for (kind, id), name in list(self._ownerless.items()):
-            one, heir = tx.get(kind, id), _new_owner(tx, name)
-            if not name or (heir is None and one.owner == name):
+            obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
+            if not name or (new_owner is None and obj.owner == name):
                 continue
             if tx.room <= 0:
                 self._is_due = True
                 return
-            if heir is None:
-                tx.change(one, because("owner-awaited", name), owner=name)
+            if new_owner is None:
+                tx.change(obj, because("owner-awaited", name), owner=name)
             else:
-                tx.change(one, because("owner-inherited", name), owner=heir.id)
+                tx.change(obj, because("owner-inherited", name), owner=new_owner.id)
                 del self._ownerless[kind, id]
 
 
 def _new_owner(view: Reader, name: str) -> Resource | None:
     """Return the object that now has the name of a removed one."""
-    heir: Resource | None = view.by_name("resource", name) if name else None
-    return heir
+    owner: Resource | None = view.by_name("resource", name) if name else None
+    return owner
 
 
-def _is_removable(view: Reader, kind: str, one: Any) -> bool:
+def _is_removable(view: Reader, kind: str, obj: Any) -> bool:
     if kind == "service":
         return True
     if kind == "resource":
-        return not one.pending_delete
-    if view.services_using(kind, one.id):
+        return not obj.pending_delete
+    if view.services_using(kind, obj.id):
         return False
     return kind != "network" or not (
-        (one.spec.ingress and view.services_using("ingress", ""))
+        (obj.spec.ingress and view.services_using("ingress", ""))
         or any(
             task.desired_state <= TaskState.RUNNING and task.state <= TaskState.RUNNING
-            for task in view.tasks_using_network(one.id)
+            for task in view.tasks_using_network(obj.id)
         )
     )

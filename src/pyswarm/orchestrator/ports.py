@@ -59,15 +59,15 @@ class PublishedPorts:
 
 def published_ports(service: Service) -> tuple[PortUse, ...]:
     """Return the ports that a service's spec names or that it was given, without duplicates."""
-    asked = service.spec.endpoint.ports if service.spec.endpoint else ()
+    requested = service.spec.endpoint.ports if service.spec.endpoint else ()
     given = service.endpoint.ports if service.endpoint else ()
-    if not asked and not given:
+    if not requested and not given:
         return ()
     if service.endpoint and service.endpoint.spec != service.spec.endpoint:
         # An update changed the ports in this turn: only numbers that the swarm chose are kept.
-        chosen = {_same_target(port) for port in asked if not port.published_port}
+        chosen = {_same_target(port) for port in requested if not port.published_port}
         given = tuple(port for port in given if _same_target(port) in chosen)
-    uses = ((*_key(port), is_ingress(port)) for port in (*asked, *given) if port.published_port)
+    uses = ((*_key(port), is_ingress(port)) for port in (*requested, *given) if port.published_port)
     return tuple(dict.fromkeys(uses))
 
 
@@ -127,8 +127,8 @@ class IngressPorts:
         if endpoint is None:
             return
         holder = Holder(service.spec.name, service.id)
-        asked = _requested_ports(service)
-        keys = tuple([key for port in endpoint.ports if (key := _key(port)) in asked])
+        requested = _requested_ports(service)
+        keys = tuple([key for port in endpoint.ports if (key := _key(port)) in requested])
         for protocol, number in keys:
             self._leases.allocate(protocol, number, holder=holder)
         self._held[service.id] = keys
@@ -184,8 +184,8 @@ class IngressPorts:
         held = self._held.get(service.id, ())
         if not held:
             return False
-        asked = _requested_ports(service)
-        kept = tuple([key for key in held if key in asked])
+        requested = _requested_ports(service)
+        kept = tuple([key for key in held if key in requested])
         for key in held:
             if key not in kept:
                 self._leases.release(*key)
@@ -206,9 +206,9 @@ class IngressPorts:
     ) -> None:
         """Record the last port chosen for the service, for each protocol."""
         chosen: dict[str, int] = {}
-        for asked, port in zip(wanted, given, strict=True):
-            if is_ingress(asked) and not asked.published_port:
-                chosen[str(asked.protocol)] = port.published_port
+        for requested, port in zip(wanted, given, strict=True):
+            if is_ingress(requested) and not requested.published_port:
+                chosen[str(requested.protocol)] = port.published_port
         for protocol, recent in self._recent.items():
             if protocol in chosen:
                 recent.set(service_id, age, chosen[protocol])

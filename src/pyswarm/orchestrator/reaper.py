@@ -199,8 +199,8 @@ def _needed_for_restarts(service: Service, tasks: list[Task]) -> list[str]:
 
 def _is_history(task: Task) -> bool:
     """Return whether the task ended, or was shut down before it reached a node."""
-    given_up = task.state < TaskState.ASSIGNED and task.desired_state > TaskState.RUNNING
-    return has_ended(task) or (given_up and task.desired_state is not TaskState.COMPLETE)
+    is_abandoned = task.state < TaskState.ASSIGNED and task.desired_state > TaskState.RUNNING
+    return has_ended(task) or (is_abandoned and task.desired_state is not TaskState.COMPLETE)
 
 
 def _counts_for_update(task: Task, service: Service) -> bool:

@@ -107,8 +107,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         # The common case, handled without a call.
         if len(tasks) == 1 and tasks[0].desired_state <= running:
             alive[slot] = tasks
-        elif living := updatable(tasks, service):
-            alive[slot] = living
+        elif live := updatable(tasks, service):
+            alive[slot] = live
         else:
             dead[slot] = tasks
     done = True

@@ -147,8 +147,8 @@ class Restarts:
         if has_ended(task) or (task.node_id and is_invalid_node(node)):
             self._restart(tx, service, task, now, rng)
         elif task.desired_state is TaskState.READY:
-            goal = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
-            tx.update(with_desired(task, goal), because("start"))
+            desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
+            tx.update(with_desired(task, desired), because("start"))
 
     def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
         service = tx.service(task.service_id)

@@ -226,9 +226,11 @@ class Rollout:
             if not self.owns(task, reader):
                 continue
             if task.running_at or has_ended(task):
-                came_up = task.running_at or reported_at(task)
-                made = self.has_created(task)
-                return SlotPhase.UP, came_up if made else max(came_up, task.start_after)
+                running_since = task.running_at or reported_at(task)
+                is_own = self.has_created(task)
+                return SlotPhase.UP, running_since if is_own else max(
+                    running_since, task.start_after
+                )
             if is_wanted(task):
                 return SlotPhase.UNPLACED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
         found = live_tasks(tasks, self.service, reader)

@@ -16,7 +16,7 @@ from pyswarm.ids import new_id
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.draining import MOVES_FORMAT, stays_for_successor
 from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Node, Service, Task
-from pyswarm.model.references import named, names_in, references, with_names
+from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
 from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState, UpdateState
@@ -41,7 +41,7 @@ _BARE_ENDPOINT = Endpoint()
 def missing_file(view: Reader, spec: TaskSpec) -> str:
     """Return an error message for the spec's first missing secret or config; "" if none is
     missing."""
-    for kind, id, name, _ in map(named, references(spec)):
+    for kind, id, name, _ in map(reference_parts, references(spec)):
         if view.get(kind, id) is None:
             return f"{kind} not found: {name}"
     return ""

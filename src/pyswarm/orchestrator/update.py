@@ -323,15 +323,15 @@ def _pause_for_approval(
 
 
 def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: float) -> None:
-    back = is_rollback(service)
-    over = attrs.evolve(
+    rolls_back = is_rollback(service)
+    completed = attrs.evolve(
         status,
-        state=UpdateState.ROLLBACK_COMPLETED if back else UpdateState.COMPLETED,
-        message="rollback completed" if back else "update completed",
+        state=UpdateState.ROLLBACK_COMPLETED if rolls_back else UpdateState.COMPLETED,
+        message="rollback completed" if rolls_back else "update completed",
         completed_at=now,
         slots_done=status.slots_total,
     )
-    tx.update(replace(service, update_status=over), because("update-completed"))
+    tx.update(replace(service, update_status=completed), because("update-completed"))
 
 
 def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
@@ -400,13 +400,13 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     service = rollout.service
     tasks = tx.tasks_of_slot(service.id, *key)
     found = live_tasks(tasks, service, tx)
-    clean = [
+    up_to_date = [
         task
         for task in found
         if is_wanted(task) and not has_ended(task) and not rollout.outdated(task, tx)
     ]
-    if clean:
-        _keep_task(tx, rollout, key, found, clean, now)
+    if up_to_date:
+        _keep_task(tx, rollout, key, found, up_to_date, now)
         return
     reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
@@ -478,13 +478,18 @@ def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> 
 
 
 def _keep_task(
-    tx: Transaction, rollout: Rollout, key: Key, found: list[Task], clean: list[Task], now: float
+    tx: Transaction,
+    rollout: Rollout,
+    key: Key,
+    found: list[Task],
+    up_to_date: list[Task],
+    now: float,
 ) -> None:
     """Keep the slot's task of the new spec and shut down the others.
 
     With start-first, an older task that runs continues until the kept one runs too.
     """
-    keep = max(clean, key=lambda task: (task.desired_state, task.state))
+    keep = max(up_to_date, key=lambda task: (task.desired_state, task.state))
     others = [task for task in found if task is not keep]
     waits = keep.desired_state is TaskState.READY
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
@@ -498,7 +503,9 @@ def _keep_task(
         kept = with_desired(replace(kept, replaces=""), TaskState.RUNNING)
     kept = tx.update(kept, because("update-slot", key[0] or key[1]))
     if start_first and kept.state < TaskState.RUNNING:
-        others = [task for task in others if task.state is not TaskState.RUNNING or task in clean]
+        others = [
+            task for task in others if task.state is not TaskState.RUNNING or task in up_to_date
+        ]
     _stop(tx, others, kept)
 
 
@@ -548,20 +555,20 @@ def _pause_or_roll_back(
     admit: AdmitRollback,
 ) -> None:
     """Pause the update or roll it back, after too many failures."""
-    why = f"due to failure or early termination of task {task_id}"
-    back = is_rollback(service)
-    if action is FailureAction.ROLLBACK and not back and service.previous_spec is not None:
+    reason = f"due to failure or early termination of task {task_id}"
+    rolls_back = is_rollback(service)
+    if action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
         started = UpdateStatus(
-            UpdateState.ROLLBACK_STARTED, f"update rolled back {why}", status.started_at
+            UpdateState.ROLLBACK_STARTED, f"update rolled back {reason}", status.started_at
         )
         if not (obstacle := _roll_back(tx, service, started, task_id, admit)):
             return
-        why += f", and not rolled back: {obstacle}"
-    word = "rollback" if back and action is FailureAction.ROLLBACK else "update"
+        reason += f", and not rolled back: {obstacle}"
+    operation = "rollback" if rolls_back and action is FailureAction.ROLLBACK else "update"
     paused = attrs.evolve(
         status,
-        state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
-        message=f"{word} paused {why}",
+        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
+        message=f"{operation} paused {reason}",
     )
     tx.update(replace(service, update_status=paused), because("update-paused", task_id))
 

@@ -99,14 +99,14 @@ def count_vote(s: State, voter: int, granted: bool) -> None:
     """
     configuration = s.configuration
     s.votes.setdefault(voter, granted)
-    yes = sum(s.votes.get(id) is True for id in configuration.voters)
-    no = sum(s.votes.get(id) is False for id in configuration.voters)
-    if yes >= configuration.quorum:
+    granted_count = sum(s.votes.get(id) is True for id in configuration.voters)
+    rejected_count = sum(s.votes.get(id) is False for id in configuration.voters)
+    if granted_count >= configuration.quorum:
         if s.role is Role.PRE_CANDIDATE:
             become_candidate(s)
         else:
             become_leader(s)
-    elif no > len(configuration.voters) - configuration.quorum:
+    elif rejected_count > len(configuration.voters) - configuration.quorum:
         s.become_follower(s.term, None, retry=True)
 
 
@@ -138,8 +138,8 @@ def on_vote_request(s: State, m: VoteRequest) -> None:
 def on_vote_reply(s: State, m: VoteReply) -> None:
     """Count an answer if it belongs to the election in progress."""
     wanted = Role.PRE_CANDIDATE if m.pre else Role.CANDIDATE
-    asked = s.term + 1 if m.pre and m.granted else s.term
-    if s.role is wanted and m.term == asked:
+    requested_term = s.term + 1 if m.pre and m.granted else s.term
+    if s.role is wanted and m.term == requested_term:
         count_vote(s, m.from_, m.granted)
 
 

@@ -180,8 +180,8 @@ def decode_header(data: bytes, kind: FileKind, name: str) -> FileHeader:
                 hint="start the version of pyswarm that wrote it, or a later one",
                 details={"file": name, "format": number},
             )
-    whole = len(data) >= HEADER_BYTES
-    if not whole or data[:8] != kind or _CRC.unpack_from(data, len(head))[0] != crc32(head):
+    is_complete = len(data) >= HEADER_BYTES
+    if not is_complete or data[:8] != kind or _CRC.unpack_from(data, len(head))[0] != crc32(head):
         raise damaged(name, 0, "its header has a wrong checksum")
     fields = _HEADER.unpack_from(data)
     _, number, _, sequence, first_index, key_id, salt, key_check, cluster, member, reserved = fields

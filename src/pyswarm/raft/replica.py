@@ -114,9 +114,10 @@ class Replica:
     @property
     def standing(self) -> tuple[object, ...]:
         """A value that changes with ``role``, ``term``, ``leader``, ``configuration``, ``removed``
-        and ``forgot``. These seldom change: a driver compares it in place of reading them all."""
+        and ``has_outdated_disk``. These seldom change: a driver compares it in place of reading
+        them all."""
         s = self._s
-        return s.role, s.term, s.leader, s.log.configuration, s.removed, s.forgot
+        return s.role, s.term, s.leader, s.log.configuration, s.removed, s.has_outdated_disk
 
     @property
     def last_index(self) -> int:
@@ -162,10 +163,12 @@ class Replica:
         return self._s.removed
 
     @property
-    def forgot(self) -> bool:
+    def has_outdated_disk(self) -> bool:
         """True once this member knows that its disk is an older copy. The driver must then stop
         it."""
-        return self._s.forgot
+        return self._s.has_outdated_disk
+
+    forgot = has_outdated_disk  # the name in earlier releases
 
     @property
     def is_leader_ready(self) -> bool:
@@ -263,13 +266,13 @@ class Replica:
         """Return how many of the next ticks only advance the clock, if nothing else happens. A
         driver may sleep meanwhile, and deliver these ticks together before the next message."""
         s = self._s
-        every = s.config.heartbeat_ticks
+        interval = s.config.heartbeat_ticks
         if s.role is LEADER:
-            due = every - s.heartbeat_elapsed
+            due = interval - s.heartbeat_elapsed
         else:
             due = s.election_timeout - s.election_elapsed
             if s.forwarded_reads:
-                due = min(due, every - s.now % every)
+                due = min(due, interval - s.now % interval)
         if s.announce_at - s.now < due:
             due = s.announce_at - s.now
         return due - 1 if due > 1 else 0

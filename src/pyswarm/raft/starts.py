@@ -130,11 +130,11 @@ def on_start_reply(s: State, m: StartReply) -> None:
 def mark_disk_outdated(s: State) -> None:
     """Note that this disk is an older copy. The member tells its peers so, and sends nothing else
     from now on."""
-    if s.forgot:
+    if s.has_outdated_disk:
         return
     if s.role is not Role.FOLLOWER:
         s.become_follower(s.term, None)
-    s.forgot, s.lost_disks, s.announce_at = True, (s.id,), NEVER
+    s.has_outdated_disk, s.lost_disks, s.announce_at = True, (s.id,), NEVER
     s.set_starts(s.starts)  # this forces a Ready
     for id in s.configuration.ids:
         if id != s.id:
@@ -144,7 +144,7 @@ def mark_disk_outdated(s: State) -> None:
 def report_lost_disks(s: State, ready: Ready) -> Ready:
     """Return ``ready`` with the members whose disks are older copies. If this member is one of
     them, leave out everything else."""
-    if s.forgot:
+    if s.has_outdated_disk:
         announcements = [
             message for message in ready.messages if type(message) is Started and not message.number
         ]

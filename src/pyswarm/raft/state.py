@@ -136,7 +136,7 @@ class State:
         self.announce_every = 1
         self.silent_until: int = 0
         """Before this tick, this member does not vote, not even for itself."""
-        self.forgot = False
+        self.has_outdated_disk = False
         """True if this disk is an older copy: then this member promises nothing more."""
         self.lost_disks: tuple[MemberID, ...] = ()
         """The members that have reported an older copy of their disk, for the next Ready."""
@@ -186,8 +186,8 @@ class State:
         """
         if self.role is LEADER or self.now < self.promised_until:
             return True
-        heard = self.election_elapsed < self.config.election_timeout_ticks
-        return self.leader is not None and heard
+        is_recent = self.election_elapsed < self.config.election_timeout_ticks
+        return self.leader is not None and is_recent
 
     # -- messages
 

@@ -29,14 +29,16 @@ def check_wildcards(addresses: Mapping[str, str]) -> None:
     """Check ``addresses`` (member → address) for wildcard addresses. Each host looks for such a
     member on itself, which works only while all members are on one host. So this logs a warning,
     and raises ``InvalidArgument`` if another member is evidently on another host."""
-    vague = next((who for who, address in addresses.items() if is_wildcard(address)), None)
-    if vague is None or len(addresses) == 1:
+    wildcard_member = next(
+        (member_id for member_id, address in addresses.items() if is_wildcard(address)), None
+    )
+    if wildcard_member is None or len(addresses) == 1:
         return
-    where = f"{vague} is listed at the wildcard address {addresses[vague]}"
-    for who, address in addresses.items():
+    where = f"{wildcard_member} is listed at the wildcard address {addresses[wildcard_member]}"
+    for member_id, address in addresses.items():
         if is_remote(address):
             raise InvalidArgument(
-                f"raft: {vague} cannot be reached from {address} ({who}): {where}",
+                f"raft: {wildcard_member} cannot be reached from {address} ({member_id}): {where}",
                 hint="give the address at which the other members reach it, in founders or with "
                 "UpdateMember; TcpTransport may listen on a different one",
             )

@@ -752,7 +752,7 @@ def timeout_error() -> Unavailable:
 
 def stopped_error(cause: BaseException | None = None, **how: Any) -> Unavailable:
     """Return the error for a member that was stopped or removed, or that failed."""
-    why = "" if cause is None else f": {cause}"
-    error = Unavailable(f"raft: this member has stopped{why}", **how)
+    detail = "" if cause is None else f": {cause}"
+    error = Unavailable(f"raft: this member has stopped{detail}", **how)
     error.__cause__ = cause
     return error

@@ -88,8 +88,8 @@ class Peers:
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
         """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the
         member there, which may know itself by another address."""
-        met = self._handshakes.met
-        if address in met or (to is not None and to in met.values()):
+        known_peers = self._handshakes.met
+        if address in known_peers or (to is not None and to in known_peers.values()):
             self.has_unsent = True
             self._transport.send(address, self._pack((self._address, kind, content)))
         else:
@@ -157,13 +157,13 @@ class Peers:
         """Answer a peer's handshake if it asks, then send what waits for it, or refuse it."""
         handshakes = self._handshakes
         try:
-            is_heard = handshakes.take(address, handshake)
+            is_accepted = handshakes.take(address, handshake)
         except DiskLost:
             self._introduce(address, Frame.REFUSAL, handshake[3])
             return
         if handshake[1]:
             self._introduce(address, Frame.HANDSHAKE, handshakes.handshake(asks=False))
-        if is_heard:
+        if is_accepted:
             self._addresses.confirm(handshake[2], address, self._replica.configuration)
             self.has_unsent = True
             for frame in handshakes.release(address):

@@ -296,13 +296,13 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
                 _check_new(recovered)
             executor = _checked_executor(settings)
             description = describe_node(settings, executor)
-            swarm_here = with_fips_mode(swarm, description)
+            initial_swarm = with_fips_mode(swarm, description)
             identity = Identity(new_id(Rng(_new_seed())), Role.MANAGER, swarm.id)
             location = closing.location = _reserve_address(settings)
             location.use_credentials(disk, await first_credentials(location, swarm, identity))
             return await _create_node(
                 *(settings, disk, location, executor, description, identity),
-                bootstrap=swarm_here,
+                bootstrap=initial_swarm,
                 availability=settings.availability,
                 log=RecoveredLog(1),
             )
@@ -377,7 +377,7 @@ async def _create_node(
         **config_fields,
     )
     make_machine = partial(NodeMachine, config, SystemClock().monotonic())
-    if disk.is_lasting and config.log is not None and config.log.snapshot is not None:
+    if disk.is_persistent and config.log is not None and config.log.snapshot is not None:
         machine = await trio.to_thread.run_sync(make_machine)  # it decodes the whole snapshot
     else:
         machine = make_machine()

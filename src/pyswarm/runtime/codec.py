@@ -30,10 +30,10 @@ def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
     Raises ``InvalidArgument`` for malformed data.
     """
     try:
-        stated, addr, content = msgpack.unpackb(data)
+        claimed_identity, addr, content = msgpack.unpackb(data)
         sender = None
-        if stated is not None:
-            node_id, role, swarm_id = (wire.check_plain(part, str) for part in stated)
+        if claimed_identity is not None:
+            node_id, role, swarm_id = (wire.check_plain(part, str) for part in claimed_identity)
             sender = Identity(node_id, Role[role], swarm_id)
     except (ValueError, TypeError, KeyError, msgpack.UnpackException):
         raise InvalidArgument("the data is not a message from encode_message()") from None

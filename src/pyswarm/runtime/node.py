@@ -588,7 +588,7 @@ class RunningNode:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
-                    await self._hand_over_tasks(executor, is_lasting=self._disk.is_lasting)
+                    await self._hand_over_tasks(executor, is_lasting=self._disk.is_persistent)
                     bridge.adopt()
                     for note in self._disk.notes:
                         self._perform(Observed("disk.repaired", {"what": note}, "warning"))

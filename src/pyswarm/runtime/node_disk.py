@@ -83,9 +83,11 @@ class Disk:
         self._failed_ready: tuple[int, BaseException] | None = None
 
     @property
-    def is_lasting(self) -> bool:
+    def is_persistent(self) -> bool:
         """Whether the state outlives the node, so that the node can restart from it."""
         return not isinstance(self.directory, MemoryDirectory)
+
+    is_lasting = is_persistent  # the name in earlier releases
 
     def load(self) -> RecoveredState:
         """Return what is stored here. Blocking; call it once, before anything is written. Raises

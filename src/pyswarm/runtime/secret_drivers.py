@@ -168,15 +168,15 @@ class SecretDrivers:
             await trio.lowlevel.checkpoint()
             return dependency
         driven = dependency.payload
-        about = f"{dependency.kind} {dependency.name}: driver {driven.driver.name}"
-        data, error = b"", f"{about} did not answer within {DRIVER_SECONDS_MAX:g} s"
+        subject = f"{dependency.kind} {dependency.name}: driver {driven.driver.name}"
+        data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         with trio.move_on_after(DRIVER_SECONDS_MAX):
             try:
                 data, error = await self._call(dependency, driven), ""
             except SwarmError as problem:
-                error = f"{about}: {problem}"
+                error = f"{subject}: {problem}"
             except Exception as problem:  # the exception's text may contain secrets
-                error = f"{about} failed: {type(problem).__name__}"
+                error = f"{subject} failed: {type(problem).__name__}"
         if error:
             logger.warning("%s", error)
         return attrs.evolve(dependency, payload=Plain(data), error=error)

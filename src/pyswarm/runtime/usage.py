@@ -86,15 +86,15 @@ class UsageBroker(Broker):
             return ()
         if format_of(node.description) < USAGE_FORMAT:
             return ()
-        number, question = next(self._numbers), _PendingRequest(node_id)
-        self._pending[number] = question
+        number, pending = next(self._numbers), _PendingRequest(node_id)
+        self._pending[number] = pending
         try:
             if self._node.send(node.addr, UsageRequest(number, ids), node_id):
                 with trio.move_on_after(RESPONSE_TIMEOUT_S):
-                    await question.answered.wait()
+                    await pending.answered.wait()
         finally:
             del self._pending[number]
-        return question.found
+        return pending.found
 
     async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
         found = []
@@ -110,10 +110,10 @@ class UsageBroker(Broker):
             if not self._nursery.cancel_scope.cancel_called:
                 self._nursery.start_soon(self._answer, addr, message)
             return
-        question = self._pending.get(message.number)
-        if question is not None and question.node_id == sender:
-            question.found = message.found
-            question.answered.set()
+        pending = self._pending.get(message.number)
+        if pending is not None and pending.node_id == sender:
+            pending.found = message.found
+            pending.answered.set()
 
     async def _answer(self, addr: str, request: UsageRequest) -> None:
         with trio.move_on_after(RESPONSE_TIMEOUT_S):

@@ -29,7 +29,13 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, Task, TaskSpec
-from pyswarm.model.references import Reference, named, names_in, renamed, with_references
+from pyswarm.model.references import (
+    Reference,
+    names_in,
+    reference_parts,
+    with_id_and_name,
+    with_references,
+)
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -62,8 +68,8 @@ def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload)
     """Return ``spec`` with the new version in place of the old ids, under the same targets."""
 
     def change(reference: Reference) -> Any:
-        is_old = named(reference)[:2] in [(kind_of(new), id) for id in old]
-        return renamed(reference, new.id, new.spec.name) if is_old else reference
+        is_old = reference_parts(reference)[:2] in [(kind_of(new), id) for id in old]
+        return with_id_and_name(reference, new.id, new.spec.name) if is_old else reference
 
     return attrs.evolve(spec, task=with_references(spec.task, change))
 

@@ -27,9 +27,9 @@ from pyswarm.model.limits import check_keywords
 from pyswarm.model.probes import has_probe
 from pyswarm.model.references import (
     Reference,
-    named,
+    reference_parts,
     references,
-    renamed,
+    with_id_and_name,
     with_networks,
     with_references,
 )
@@ -401,11 +401,11 @@ async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> Service
 
     def look_up(store: Reader) -> ServiceSpec:
         def found(reference: Reference) -> Any:
-            kind, id, name, _ = named(reference)
+            kind, id, name, _ = reference_parts(reference)
             if id:
                 return reference
             existing = core.find(store, kind, name)
-            return renamed(reference, existing.id, existing.spec.name)
+            return with_id_and_name(reference, existing.id, existing.spec.name)
 
         linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
         return attrs.evolve(linked, task=with_references(linked.task, found))

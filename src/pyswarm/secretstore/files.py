@@ -16,7 +16,7 @@ from pyswarm.model.references import (
     CONFIGS_ROOT,
     SECRETS_ROOT,
     is_file_target,
-    named,
+    reference_parts,
     references,
     target_path,
 )
@@ -70,7 +70,7 @@ def files_for_task(spec: TaskSpec, read: Callable[[Kind, str], bytes]) -> tuple[
 def empty_files(spec: TaskSpec) -> Iterator[TaskFile]:
     """Yield the files of a task with this spec, without their contents."""
     for reference in references(spec):
-        kind, id, name, file = named(reference)
+        kind, id, name, file = reference_parts(reference)
         if file:
             path = secret_path(file) if kind == "secret" else config_path(file)
             owner = (reference.uid, reference.gid, reference.mode)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Config, Secret
-from pyswarm.model.references import Reference, check_account, check_files, named
+from pyswarm.model.references import Reference, check_account, check_files, reference_parts
 from pyswarm.model.specs import TaskSpec
 from pyswarm.secretstore.rules import Kind
 
@@ -39,7 +39,7 @@ def check_existence(kind: Kind, references: Iterable[Reference], lookup: Lookup)
     """Check that every object exists with that id and name."""
     missing: list[str] = []
     for reference in references:
-        _, id, name, _ = named(reference)
+        _, id, name, _ = reference_parts(reference)
         found = lookup(kind, id)
         if found is None or found.spec.name != name:
             missing.append(name)

@@ -120,11 +120,11 @@ class Sealer:
     def digest(self, data: bytes, key_id: int | None = None) -> bytes:
         """Return the keyed digest (HMAC-SHA256) for ``Sealed.digest``."""
         key_id = self.key_id if key_id is None else key_id
-        begun = self._digests.get(key_id)
-        if begun is None:
+        prepared = self._digests.get(key_id)
+        if prepared is None:
             own = hmac.digest(self._key(key_id).key, _DIGEST_PURPOSE, "sha256")
-            begun = self._digests[key_id] = hmac.new(own, digestmod="sha256")
-        digest = begun.copy()  # three times as fast as a new HMAC
+            prepared = self._digests[key_id] = hmac.new(own, digestmod="sha256")
+        digest = prepared.copy()  # three times as fast as a new HMAC
         digest.update(data)
         return digest.digest()
 

@@ -139,13 +139,13 @@ class Certificates:
 
     def entered(self, host: SimulatedHost, role: Role) -> None:
         """Issue the first certificate of a new member."""
-        looks_already = host.name in self._holders
+        is_polling = host.name in self._holders
         certificate = self._issue(host, role, self._current_signing())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
         self._holders[host.name] = HostCredentials(certificate, trust, renewal, host.life + 1)
-        if not looks_already:
+        if not is_polling:
             self._poll(host)
 
     def _current_signing(self) -> SigningParameters:
@@ -196,11 +196,11 @@ class Certificates:
         if holder.life != host.life:
             self._reschedule(host, holder)
         if machine.agent.trust.root:
-            holder.trust = holder.trust.told(machine.agent.trust)
+            holder.trust = holder.trust.newer(machine.agent.trust)
         tls = self.certified(host)
         if machine.agent.description.tls != tls:
             described = attrs.evolve(machine.agent.description, tls=tls)
-            self._world.tell(host, FromExecutor(DescriptionChanged(described)))
+            self._world.send_input(host, FromExecutor(DescriptionChanged(described)))
         if holder.is_asking or host.machine is not machine:
             return
         forced = self._is_forced(host, holder)
@@ -312,8 +312,8 @@ class Certificates:
             reply(certificate)
         else:
             fails = self._rng.chance(EXTERNAL_FAILURE_RATE)
-            takes = self._rng.uniform(0.0, EXTERNAL_MAX_S)
-            self._world.at(takes, lambda: reply(None if fails else certificate))
+            delay = self._rng.uniform(0.0, EXTERNAL_MAX_S)
+            self._world.at(delay, lambda: reply(None if fails else certificate))
 
     def _issue(self, host: SimulatedHost, role: Role, known: SigningParameters) -> Certificate:
         now, (root, expiry_s, as_of) = self._now(host), known

@@ -98,8 +98,8 @@ class Faults:
         left: Any = self
         for name, (part, field, none) in CONSTANT.items():
             if name not in names:
-                of = getattr(left, part) if part else left
-                without = attrs.evolve(of, **{field: none})
+                holder = getattr(left, part) if part else left
+                without = attrs.evolve(holder, **{field: none})
                 left = attrs.evolve(left, **{part: without}) if part else without
         return cast("Faults", left)
 

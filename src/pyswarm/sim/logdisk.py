@@ -62,10 +62,10 @@ class LogDisk:
         self.pending.append(ready)
         faults, rng = self.faults, self._rng
         if faults.stall and rng.chance(faults.stall):
-            takes = rng.uniform(faults.sync_min_s, faults.stall_max_s)
+            delay = rng.uniform(faults.sync_min_s, faults.stall_max_s)
         else:
-            takes = rng.uniform(faults.sync_min_s, faults.sync_max_s)
-        self._last_done = max(self._last_done + ANSWER_GAP_S, now + takes)
+            delay = rng.uniform(faults.sync_min_s, faults.sync_max_s)
+        self._last_done = max(self._last_done + ANSWER_GAP_S, now + delay)
         return self._last_done
 
     def done(self, ready: Ready) -> Outcome:

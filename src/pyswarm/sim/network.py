@@ -66,10 +66,10 @@ class SimulatedNetwork:
 
     def partition(self, one_side: list[str], other_side: list[str]) -> None:
         """Lose all messages between two sides, both ways."""
-        for one in one_side:
+        for side_host in one_side:
             for other in other_side:
-                self.cut(one, other)
-                self.cut(other, one)
+                self.cut(side_host, other)
+                self.cut(other, side_host)
 
     def heal(self) -> None:
         """Undo every cut."""

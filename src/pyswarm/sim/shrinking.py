@@ -70,9 +70,9 @@ class Shrinker:
         while size:
             start = 0
             while start < len(only):
-                fewer = (*only[:start], *only[start + size :])
-                if self._fails(attrs.evolve(self.plan, only=fewer)):
-                    only = fewer
+                remaining = (*only[:start], *only[start + size :])
+                if self._fails(attrs.evolve(self.plan, only=remaining)):
+                    only = remaining
                 else:
                     start += size
             size //= 2

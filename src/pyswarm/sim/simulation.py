@@ -216,16 +216,16 @@ class Simulation:
             attrs.evolve(world.network.faults, loss=0.0, slow=0.0, duplication=0.0),
             world.network.faults,
         )
-        patience = FORM_MAX_S * world.pace
+        timeout = FORM_MAX_S * world.pace
         world.found(first, self.setting.root, self.setting.spec)
-        world.run_until(lambda: world.leader() is not None, patience)
+        world.run_until(lambda: world.leader() is not None, timeout)
         for number, host in enumerate(others, 2):
             role = Role.MANAGER if number <= self._managers else Role.WORKER
             world.join(host, role, first)
-        formed = world.run_until(self._is_formed, patience)
+        formed = world.run_until(self._is_formed, timeout)
         world.network.faults = faulty
         if not formed:
-            self._violated(Violation("forming", f"not within {patience:g} s"))
+            self._violated(Violation("forming", f"not within {timeout:g} s"))
         return formed
 
     def _is_formed(self) -> bool:
@@ -282,10 +282,10 @@ class Simulation:
         """Check that everything converges to what the users asked for, and stays so."""
         pace = self.world.pace
         healed_at = self.world.now
-        settled = self.world.run_until(self._has_converged, CONVERGE_MAX_S * pace)
+        has_converged = self.world.run_until(self._has_converged, CONVERGE_MAX_S * pace)
         self._settled_s = (self.world.now - healed_at) / pace
         self._check_workload()
-        if not settled:
+        if not has_converged:
             self._violated(Violation("convergence", self._describe_unconverged()))
             return
         leader = self.world.leader()
@@ -387,7 +387,7 @@ class Simulation:
                     found.append(f"{host.name} is not a member")
             elif host.node_id not in sessions:
                 found.append(f"{host.name} has no session")
-        seats = {
+        has_vote = {
             node_of_member(member).node_id: member.voter
             for member in manager.replica.configuration.members
         }
@@ -395,7 +395,10 @@ class Simulation:
             wanted = node.should_be_manager
             is_spare = node.manager is not None and not node.manager.is_voter
             votes = wanted and not is_spare
-            if seats.get(node.id, False) is not votes or (node.role is Role.MANAGER) is not wanted:
+            if (
+                has_vote.get(node.id, False) is not votes
+                or (node.role is Role.MANAGER) is not wanted
+            ):
                 found.append(f"{node.hostname} should be a {node.spec.desired_role}")
         return found
 
@@ -494,9 +497,9 @@ class Simulation:
         self._count("partitions")
         self._note(f"partition {' '.join(one_side)}")
         if self._rng.chance(self.faults.one_way):
-            for one in one_side:
+            for side_host in one_side:
                 for other in other_side:
-                    network.cut(one, other)
+                    network.cut(side_host, other)
         else:
             network.partition(one_side, other_side)
         longest = self.faults.partition_max_s * self.world.pace
@@ -520,8 +523,8 @@ class Simulation:
         if hosts:
             host = self._rng.choice(hosts)
             shared = self._rng.chance(self.faults.all_full)
-            for each in list(self.world.managers()) if shared else [host]:
-                self._fill(each)
+            for filled_host in list(self.world.managers()) if shared else [host]:
+                self._fill(filled_host)
 
     def _fill(self, host: SimulatedHost) -> None:
         def make_room() -> None:

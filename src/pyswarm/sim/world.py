@@ -373,16 +373,18 @@ class World:
         """Ask the node to stop cleanly."""
         self._step(host, Stop())
 
-    def tell(self, host: SimulatedHost, input: Any) -> None:
+    def send_input(self, host: SimulatedHost, input: Any) -> None:
         """Give an input to the host's node."""
         self._step(host, input)
 
+    tell = send_input  # the name in earlier releases
+
     def kill_task(self, host: SimulatedHost, task_id: str) -> bool:
         """End a running task from outside; return whether there was one."""
-        later = host.executor.kill(task_id) if host.executor is not None else None
-        if later is None:
+        delayed = host.executor.kill(task_id) if host.executor is not None else None
+        if delayed is None:
             return False
-        self._executor_answers(host, host.life, None, later)
+        self._executor_answers(host, host.life, None, delayed)
         return True
 
     # -- callers ----------------------------------------------------------------------------
@@ -564,23 +566,23 @@ class World:
 
     def _perform_task(self, host: SimulatedHost, effect: Perform) -> None:
         assert host.executor is not None
-        number, later = host.executor.perform(self.now, effect)
-        self._executor_answers(host, host.life, number, later)
+        number, delayed = host.executor.perform(self.now, effect)
+        self._executor_answers(host, host.life, number, delayed)
 
     def _executor_answers(
-        self, host: SimulatedHost, life: int, number: int | None, later: Any
+        self, host: SimulatedHost, life: int, number: int | None, delayed: Any
     ) -> None:
         def answer() -> None:
             executor = host.executor
             if host.life != life or executor is None:
                 return
-            event = later.event
+            event = delayed.event
             if number is not None and not executor.is_current(event.task_id, number):
                 return
             executor.deliver(self.now, event)
             self._step(host, FromExecutor(event))
 
-        self.at(later.delay, answer)
+        self.at(delayed.delay, answer)
 
 
 def _always(host: SimulatedHost, sender: SimulatedHost) -> bool:

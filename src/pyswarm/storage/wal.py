@@ -366,9 +366,9 @@ class WriteAheadLog:
 
     def mark_snapshot(self, index: int, term: int) -> tuple[int, bytes]:
         """Return the record that makes the snapshot the current one."""
-        keeps = self.terms.at(index) == term
-        self.mark = SnapshotMark(index, term, keeps)
-        if not keeps:
+        keeps_log = self.terms.at(index) == term
+        self.mark = SnapshotMark(index, term, keeps_log)
+        if not keeps_log:
             self.terms.reset(index, term)
         return encode_mark(self.mark)
 

@@ -234,15 +234,15 @@ class DiskThread:
         open, waits = True, RunQueueWait()
         while open:
             groups, open = self._take()
-            for writer, items, dones in groups:
+            for writer, items, callbacks in groups:
                 if writer is _JOBS:
                     error = self._attempt(writer, items)
                 else:
                     error, seconds = self._timed_write(writer, items, waits)
                     self.estimate.add_threaded(seconds)
-                if error is not None and len(dones) < len(items):
+                if error is not None and len(callbacks) < len(items):
                     _log.error("cannot write: %s", error)  # some items have no `done`
-                self._answer(dones, error, writer)
+                self._answer(callbacks, error, writer)
                 tidy = getattr(writer, "tidy", None)
                 if tidy is not None:
                     tidy()
@@ -313,12 +313,12 @@ class DiskThread:
             self._answer([done], error)
 
     def _answer(
-        self, dones: list[Done], error: BaseException | None, writer: Writer | None = None
+        self, callbacks: list[Done], error: BaseException | None, writer: Writer | None = None
     ) -> None:
-        if not dones:
+        if not callbacks:
             return
         assert self._deliver is not None
-        self._completed.extend([(done, error) for done in dones])
+        self._completed.extend([(done, error) for done in callbacks])
         # This is read last, and the caller polls after setting ``notifies``, so no result is
         # missed.
         if error is None and not getattr(writer, "notifies", True):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from typing import Any
 
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.references import named, references
+from pyswarm.model.references import reference_parts, references
 from pyswarm.model.states import EndpointMode, PublishMode
 
 Keys = Callable[[Any], tuple[Hashable, ...]]
@@ -162,7 +162,7 @@ def _task_networks(task: Task) -> tuple[str, ...]:
 def _service_uses(service: Service) -> tuple[tuple[str, str], ...]:
     task = service.spec.task
     used = [("network", network.target) for network in task.networks]
-    used += [named(reference)[:2] for reference in references(task)]
+    used += [reference_parts(reference)[:2] for reference in references(task)]
     if _publishes(service):
         used.append(("ingress", ""))
     return tuple(dict.fromkeys(used))

@@ -40,7 +40,7 @@ def expire_requests(tx: Transaction, now: float) -> int:
     One call deletes at most :data:`EXPIRED_PER_TURN_MAX` and reads one record more.
     """
     surplus = tx.count("request") - REQUESTS_MAX
-    oldest = tx.oldest_settled_request()
+    oldest = tx.oldest_committed_request()
     if surplus <= 0 and oldest is not None and now - oldest.created_at < REQUEST_SECONDS:
         return 0
     expired: list[str] = []

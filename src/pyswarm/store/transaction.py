@@ -261,10 +261,12 @@ class Transaction(Reader):
         if prior is not None:
             # The net change starts from the state before the turn, and keeps the reason of a
             # creation.
-            why = prior[3] if prior[1] is None and new is not None and old is not None else because
-            if why.caller is None and prior[3].caller is not None:
-                why = Reason(why.code, why.args, prior[3].caller)
-            change = Change(kind, prior[1], new, why)
+            reason = (
+                prior[3] if prior[1] is None and new is not None and old is not None else because
+            )
+            if reason.caller is None and prior[3].caller is not None:
+                reason = Reason(reason.code, reason.args, prior[3].caller)
+            change = Change(kind, prior[1], new, reason)
         self._overlays[kind][id] = change
 
     def _check_name(self, kind: str, obj: Any) -> None:
@@ -358,11 +360,13 @@ class Transaction(Reader):
 
     # -- reading
 
-    def settled(self) -> Reader:
+    def committed(self) -> Reader:
         """Return the committed state, without this transaction's writes."""
         return Transaction(
             self._tables, based_on=self.based_on, version=self.version, now=self.now, is_fork=True
         )
+
+    settled = committed  # the name in earlier releases
 
     def get(self, kind: str, id: str) -> Any:
         change = self._overlays[kind].get(id)
@@ -398,15 +402,17 @@ class Transaction(Reader):
         """Yield the request records, oldest first."""
         return self.all("request")
 
-    def oldest_settled_request(self) -> RequestRecord | None:
+    def oldest_committed_request(self) -> RequestRecord | None:
         """Return the oldest request record from before this transaction, or None."""
         return next(iter(self._tables["request"].rows.values()), None)
 
+    oldest_settled_request = oldest_committed_request  # the name in earlier releases
+
     def ids_with_prefix(self, kind: str, prefix: str) -> list[str]:
-        overlay, settled = self._overlays[kind], self._tables[kind].ids_with_prefix(prefix)
+        overlay, committed = self._overlays[kind], self._tables[kind].ids_with_prefix(prefix)
         if not overlay:
-            return settled
-        kept = [id for id in settled if id not in overlay]
+            return committed
+        kept = [id for id in committed if id not in overlay]
         written = [id for id, c in overlay.items() if c[2] is not None and id.startswith(prefix)]
         return sorted(kept + written)
 
@@ -431,7 +437,7 @@ class Transaction(Reader):
         overlay: dict[str, Change],
     ) -> list[Any]:
         wanted = [id for id in ids if moved.get(id, True)]
-        wanted += [id for id, there in moved.items() if there and id not in ids]
+        wanted += [id for id, is_present in moved.items() if is_present and id not in ids]
         return [rows[id] if (c := overlay.get(id)) is None else c[2] for id in wanted]
 
     def _delta(self, kind: str, index: str) -> Delta:

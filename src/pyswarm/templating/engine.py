@@ -86,10 +86,10 @@ def _read(text: str, extra: tuple[str, ...] = ()) -> Program:
     try:
         tree = Parser(text, NAME, (*BUILTINS, *LAZY, *extra)).parse()
         translator = Translator(Lexer(text, NAME))
-        made = _environment().from_string(translator.template(tree))
+        template = _environment().from_string(translator.template(tree))
     except (RecursionError, SyntaxError, MemoryError):  # Python's own limits for nested code
         raise TemplateError(f"template: {NAME}: nested too deeply") from None
-    return Program(text, made, translator.sites)
+    return Program(text, template, translator.sites)
 
 
 _kept = lru_cache(CACHE_MAX)(_read)
@@ -99,10 +99,10 @@ _kept = lru_cache(CACHE_MAX)(_read)
 def _environment() -> Environment:
     from jinja2.sandbox import ImmutableSandboxedEnvironment
 
-    made = ImmutableSandboxedEnvironment(cache_size=0, autoescape=False, optimized=False)
-    for names in (made.globals, made.filters, made.tests):
+    environment = ImmutableSandboxedEnvironment(cache_size=0, autoescape=False, optimized=False)
+    for names in (environment.globals, environment.filters, environment.tests):
         names.clear()
-    return made
+    return environment
 
 
 class _Run:
@@ -173,10 +173,10 @@ class _Run:
     def call(self, site: int, whole: int, *args: object) -> object:
         """Call the function that is named at ``site``; ``whole`` is the site of the command."""
         name = self._program.sites[site][1]
-        function, least, most = BUILTINS.get(name) or (self._extra[name], 1, 1)
-        if not least <= len(args) <= most:
-            want = f"at least {least}" if most == MANY else str(least)
-            self.fail(site, f"wrong number of args for {name}: want {want} got {len(args)}")
+        function, least, maximum = BUILTINS.get(name) or (self._extra[name], 1, 1)
+        if not least <= len(args) <= maximum:
+            expected = f"at least {least}" if maximum == MANY else str(least)
+            self.fail(site, f"wrong number of args for {name}: want {expected} got {len(args)}")
         self._spend(sum(len(arg) for arg in args if isinstance(arg, str)))
         try:
             value = function(*args)
@@ -198,11 +198,11 @@ class _Run:
                 rounds = iter(enumerate(value))
             case _:
                 self.fail(site, f"range can't iterate over {show(value)}")
-        for key, one in rounds:
+        for key, item in rounds:
             self._spend()
-            self._cells[dot] = one
+            self._cells[dot] = item
             if cells:
-                self._cells[cells[-1]] = one
+                self._cells[cells[-1]] = item
                 if len(cells) == 2:
                     self._cells[cells[0]] = key
             yield

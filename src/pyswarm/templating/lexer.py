@@ -81,31 +81,33 @@ class Lexer:
 
     def tokens(self) -> Iterator[Token]:
         """Yield all tokens, ending with ``eof``. Raises :class:`TemplateError`."""
-        text, here = self.text, 0
-        while (start := text.find("{{", here)) >= 0:
+        text, position = self.text, 0
+        while (start := text.find("{{", position)) >= 0:
             trims = text.startswith("{{-", start) and text[start + 3 : start + 4] in tuple(SPACES)
-            plain = text[here:start].rstrip(SPACES) if trims else text[here:start]
+            plain = text[position:start].rstrip(SPACES) if trims else text[position:start]
             if plain:
-                yield Token("text", plain, here)
+                yield Token("text", plain, position)
             inner = start + (4 if trims else 2)
             if text.startswith("/*", inner):
-                here = self._comment(inner)
+                position = self._comment(inner)
             else:
                 yield Token("open", "{{", start)
-                here = yield from self._action(inner)
-        if here < len(text):
-            yield Token("text", text[here:], here)
+                position = yield from self._action(inner)
+        if position < len(text):
+            yield Token("text", text[position:], position)
         yield Token("eof", "", len(text))
 
-    def _close(self, here: int) -> int:
+    def _close(self, position: int) -> int:
         """Return the position after the end of an action, if it ends here; otherwise -1."""
-        if self.text.startswith("}}", here):
-            return here + 2
-        if self.text[here : here + 1] in tuple(SPACES) and self.text.startswith("-}}", here + 1):
-            here += 4
-            while here < len(self.text) and self.text[here] in SPACES:
-                here += 1
-            return here
+        if self.text.startswith("}}", position):
+            return position + 2
+        if self.text[position : position + 1] in tuple(SPACES) and self.text.startswith(
+            "-}}", position + 1
+        ):
+            position += 4
+            while position < len(self.text) and self.text[position] in SPACES:
+                position += 1
+            return position
         return -1
 
     def _comment(self, start: int) -> int:
@@ -117,79 +119,81 @@ class Lexer:
             raise self.error("comment ends before closing delimiter", end)
         return after
 
-    def _action(self, here: int) -> Generator[Token, None, int]:
+    def _action(self, position: int) -> Generator[Token, None, int]:
         """Yield the tokens up to the end of an action; returns the position after it."""
         text = self.text
         self._parens = 0
-        while (after := self._close(here)) < 0:
-            if here >= len(text):
-                raise self.error("unclosed action", here)
-            if text[here] in SPACES:
-                end = here
+        while (after := self._close(position)) < 0:
+            if position >= len(text):
+                raise self.error("unclosed action", position)
+            if text[position] in SPACES:
+                end = position
                 while text[end : end + 1] in tuple(SPACES) and self._close(end) < 0:
                     end += 1
-                yield Token("space", text[here:end], here)
+                yield Token("space", text[position:end], position)
             else:
-                token = self._token(here)
+                token = self._token(position)
                 yield token
-                end = here + len(token.text)
-            here = end
+                end = position + len(token.text)
+            position = end
         if self._parens:
-            raise self.error("unclosed left paren", here)
-        yield Token("close", "}}", here)
+            raise self.error("unclosed left paren", position)
+        yield Token("close", "}}", position)
         return after
 
-    def _token(self, here: int) -> Token:
-        text, character = self.text, self.text[here]
-        following = text[here + 1 : here + 2]
+    def _token(self, position: int) -> Token:
+        text, character = self.text, self.text[position]
+        following = text[position + 1 : position + 2]
         if character == ".":
-            return self._dotted(here)
+            return self._dotted(position)
         if character == "$":
-            return self._word("variable", here, here + 1)
+            return self._word("variable", position, position + 1)
         if character.isdigit() or character in "+-":
-            return self._number(here)
+            return self._number(position)
         if character == "_" or character.isalpha():
-            return self._word("identifier", here, here)
+            return self._word("identifier", position, position)
         if character == '"':
-            return self._matched("string", _STRING, here, "unterminated quoted string")
+            return self._matched("string", _STRING, position, "unterminated quoted string")
         if character == "'":
-            return self._matched("character", _CHARACTER, here, "unterminated character constant")
+            return self._matched(
+                "character", _CHARACTER, position, "unterminated character constant"
+            )
         if character == "`":
-            end = text.find("`", here + 1)
+            end = text.find("`", position + 1)
             if end < 0:
-                raise self.error("unterminated raw quoted string", here)
-            return Token("raw", text[here : end + 1], here)
+                raise self.error("unterminated raw quoted string", position)
+            return Token("raw", text[position : end + 1], position)
         if character == ":":
             if following != "=":
-                raise self.error("expected :=", here)
-            return Token(":=", ":=", here)
+                raise self.error("expected :=", position)
+            return Token(":=", ":=", position)
         if character in _SIMPLE:
             self._parens += (character == "(") - (character == ")")
             if self._parens < 0:
-                raise self.error("unexpected right paren", here)
-            return Token(_SIMPLE[character], character, here)
-        raise self.error(f"unrecognized character in action: {unicode_name(character)}", here)
+                raise self.error("unexpected right paren", position)
+            return Token(_SIMPLE[character], character, position)
+        raise self.error(f"unrecognized character in action: {unicode_name(character)}", position)
 
-    def _dotted(self, here: int) -> Token:
-        if self.text[here + 1 : here + 2].isdigit():
-            return self._number(here)
-        found = _WORD.match(self.text, here + 1)
+    def _dotted(self, position: int) -> Token:
+        if self.text[position + 1 : position + 2].isdigit():
+            return self._number(position)
+        found = _WORD.match(self.text, position + 1)
         if found is None:
-            self._must_end(here + 1)
-            return Token("dot", ".", here)
+            self._must_end(position + 1)
+            return Token("dot", ".", position)
         self._must_end(found.end())
-        return Token("field", self.text[here : found.end()], here)
+        return Token("field", self.text[position : found.end()], position)
 
-    def _word(self, kind: str, here: int, start: int) -> Token:
+    def _word(self, kind: str, position: int, start: int) -> Token:
         found = _WORD.match(self.text, start)
         end = found.end() if found else start
         self._must_end(end)
-        word = self.text[here:end]
+        word = self.text[position:end]
         if kind == "identifier":
             if word in KEYWORDS or word in UNSUPPORTED:
                 kind = "keyword"
             kind = CONSTANTS.get(word, kind)
-        return Token(kind, word, here)
+        return Token(kind, word, position)
 
     def _must_end(self, end: int) -> None:
         """Check that a word is followed by a space, punctuation or the end of its action."""
@@ -197,18 +201,18 @@ class Lexer:
         if following and following not in _AFTER_WORD and not self.text.startswith("}}", end):
             raise self.error(f"bad character {unicode_name(following)}", end)
 
-    def _number(self, here: int) -> Token:
-        found = _NUMBER.match(self.text, here)
+    def _number(self, position: int) -> Token:
+        found = _NUMBER.match(self.text, position)
         if found is None:
-            shown = go_quote(self.text[here : here + 2].rstrip(SPACES + "}"))
-            raise self.error(f"bad number syntax: {shown}", here)
-        return Token("number", found.group(), here)
+            shown = go_quote(self.text[position : position + 2].rstrip(SPACES + "}"))
+            raise self.error(f"bad number syntax: {shown}", position)
+        return Token("number", found.group(), position)
 
-    def _matched(self, kind: str, pattern: re.Pattern[str], here: int, problem: str) -> Token:
-        found = pattern.match(self.text, here)
+    def _matched(self, kind: str, pattern: re.Pattern[str], position: int, problem: str) -> Token:
+        found = pattern.match(self.text, position)
         if found is None:
-            raise self.error(problem, here)
-        return Token(kind, found.group(), here)
+            raise self.error(problem, position)
+        return Token(kind, found.group(), position)
 
 
 def unicode_name(character: str) -> str:

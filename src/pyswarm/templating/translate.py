@@ -71,14 +71,14 @@ class Translator:
 
     def _branches(self, block: syntax.Block, test: Any) -> Any:
         """Translate ``else if`` to jinja2's ``elif``, which is not nested."""
-        made = self._nodes.If(test, self._list(block.body), [], [])
+        statement = self._nodes.If(test, self._list(block.body), [], [])
         rest = block.otherwise
         while len(rest) == 1 and isinstance(rest[0], syntax.Block) and rest[0].keyword == "if":
             test = self._pipeline(rest[0].pipeline, 1)
-            made.elif_.append(self._nodes.If(test, self._list(rest[0].body), [], []))
+            statement.elif_.append(self._nodes.If(test, self._list(rest[0].body), [], []))
             rest = rest[0].otherwise
-        made.else_ = self._list(rest)
-        return made
+        statement.else_ = self._list(rest)
+        return statement
 
     def _range(self, block: syntax.Block) -> Any:
         pipeline = block.pipeline
@@ -97,9 +97,9 @@ class Translator:
 
     def _inside(self, dot: int, body: Sequence[syntax.Node]) -> list[Any]:
         self._dots.append(dot)
-        made = self._list(body)
+        translated = self._list(body)
         self._dots.pop()
-        return made
+        return translated
 
     # -- expressions
 
@@ -153,8 +153,8 @@ class Translator:
                 return self._fail(function.position, function.name, what)
             return self._lazy(self._nodes.And if function.name == "and" else self._nodes.Or, args)
         name = self._site(function.position, function.name)
-        whole = self._site(command.position, str(command))
-        return self._call("call", name, whole, *args)
+        command_site = self._site(command.position, str(command))
+        return self._call("call", name, command_site, *args)
 
     def _lazy(self, join: Any, args: list[Any]) -> Any:
         """Join the arguments by halves, so that many of them are not nested deeply."""

@@ -10,12 +10,18 @@ from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, Tas
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
-from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of, specific_reason
+from pyswarm.orchestrator.diagnosis import (
+    FAILED,
+    has_problem,
+    latest_task,
+    slot_identity,
+    specific_reason,
+)
 from pyswarm.orchestrator.event_messages import (
     describe_change,
     describe_problem,
     describe_task,
-    label,
+    short_task_name,
 )
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.explain import Candidate, Explanation, together
@@ -41,7 +47,9 @@ async def task_details(
         handle.value for handle in await cluster.tasks.list(service=task.service_id, stale=stale)
     ]
     earlier = [
-        other for other in others if place_of(other) == place_of(task) and other.id != task.id
+        other
+        for other in others
+        if slot_identity(other) == slot_identity(task) and other.id != task.id
     ]
     earlier.sort(key=lambda task: task.created_at, reverse=True)
     task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
@@ -51,7 +59,7 @@ async def task_details(
         error = {"error": specific_reason(explanation), "original": task.err}
     return {
         "id": task.id,
-        "name": label(task, nodes),
+        "name": short_task_name(task, nodes),
         "service": task.service_id,
         "node": task.node_id,
         **error,
@@ -78,17 +86,25 @@ async def service_details(
         explanation.reason: explanation for explanation in explanations if explanation.reason
     }  # each reason once
     failed = _last_failed(tasks)
-    newest = {place_of(task): task for task in sorted(tasks, key=lambda other: other.created_at)}
-    current = [task for task in tasks if is_current(task) or newest[place_of(task)] is task]
-    current.sort(key=lambda task: (not is_trouble(task), task.slot, nodes.get(task.node_id, "")))
+    newest = {
+        slot_identity(task): task for task in sorted(tasks, key=lambda other: other.created_at)
+    }
+    current = [task for task in tasks if is_current(task) or newest[slot_identity(task)] is task]
+    current.sort(key=lambda task: (not has_problem(task), task.slot, nodes.get(task.node_id, "")))
     return {
         "id": service.id,
         "name": service.spec.name,
         "settings": _settings(service),
-        "failed": None if failed is None else {"id": failed.id, "name": label(failed, nodes)},
+        "failed": None
+        if failed is None
+        else {"id": failed.id, "name": short_task_name(failed, nodes)},
         "waiting": [explanation_dict(explanation) for explanation in waiting.values()],
         "tasks": [
-            {"id": task.id, "name": label(task, nodes), **_task_status(task, nodes, absent)}
+            {
+                "id": task.id,
+                "name": short_task_name(task, nodes),
+                **_task_status(task, nodes, absent),
+            }
             for task in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
@@ -131,7 +147,7 @@ async def _nodes(cluster: DashboardSource, stale: bool) -> tuple[dict[str, str],
 
 
 def _last_failed(tasks: Iterable[Task]) -> Task | None:
-    return latest(task for task in tasks if task.state in FAILED)
+    return latest_task(task for task in tasks if task.state in FAILED)
 
 
 def _error(task: Task | None) -> dict[str, str]:

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyswarm.errors import NotFound
 from pyswarm.model import Resource, TaskSpec
-from pyswarm.model.references import named, references
+from pyswarm.model.references import reference_parts, references
 from pyswarm.node.objects import object_name
 from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.web.feed import DashboardSource
@@ -65,7 +65,9 @@ async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
 
 async def _names(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
     users = await _users(
-        cluster, stale, lambda spec: (named(reference).id for reference in references(spec))
+        cluster,
+        stale,
+        lambda spec: (reference_parts(reference).id for reference in references(spec)),
     )
     return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
 

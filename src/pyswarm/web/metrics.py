@@ -22,7 +22,7 @@ from prometheus_client.registry import Collector
 from pyswarm.durations import Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
-from pyswarm.orchestrator.diagnosis import BEHIND, node_problem, service_state, summarize
+from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES, node_problem, service_state, summarize
 from pyswarm.sdk.backends.protocols import NodeBackend, has_node, require, with_timeout
 from pyswarm.sdk.controllers import Controller, ControllerMetrics
 from pyswarm.sdk.raft_status import LogStatus
@@ -155,7 +155,7 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         tasks.setdefault(task.service_id, []).append(task)
     for service in contents.services if status.leader_id else ():
         summary = summarize(service, tasks.get(service.id, ()), contents.now, nodes)
-        is_behind = service_state(service, summary) in BEHIND
+        is_behind = service_state(service, summary) in UNHEALTHY_STATES
         is_healthy &= not is_behind
         healthy.add_metric((service.spec.name,), float(not is_behind))
         running.add_metric((service.spec.name,), summary.running)

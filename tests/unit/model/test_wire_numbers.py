@@ -13,14 +13,14 @@ import attrs
 import pytest
 
 from pyswarm.exports import defining_module
-from pyswarm.model import container, identity, objects, progress, requests, session, specs, trust
+from pyswarm.model import container, identity, objects, requests, session, specs, trust
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role
 from pyswarm.model.wire import decode_trusted, encode, field_number
 
 TESTS = Path(__file__).parents[2]
 GOLDEN = TESTS / "golden" / "field_numbers.json"
-MODULES = (container, identity, objects, progress, requests, session, specs, trust)
+MODULES = (container, identity, objects, requests, session, specs, trust)
 
 Numbers = dict[str, dict[str, str]]
 

@@ -9,7 +9,7 @@ from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import NodeDescription, Service, Task
 from pyswarm.model.specs import ContainerSpec, Healthcheck
-from pyswarm.orchestrator.diagnosis import trouble_of
+from pyswarm.orchestrator.diagnosis import diagnose_tasks
 from pyswarm.orchestrator.event_messages import describe_change, describe_error, describe_problem
 
 NODES = {"n1": "node-1"}
@@ -80,7 +80,7 @@ def test_task_problems_are_described(state: TaskState, message: str, err: str, w
     task = Task("t", "s", TaskSpec(CHECKED), state=state, message=message, err=err)
     assert describe_problem(task) == words
     if state is TaskState.FAILED:
-        assert str(trouble_of([task], 0)) == words
+        assert str(diagnose_tasks([task], 0)) == words
         assert describe_change(None, task, Reason("x"), NODES).endswith(f": {words}")
     elif message == "starting" and not err:
         for container in (UNCHECKED, None):

@@ -48,7 +48,7 @@ def test_rolled_back_disk_is_detected_before_it_votes(changes_leader: bool) -> N
     cluster.settle(3)
     assert not [one for one in cluster.messages if isinstance(one, VoteReply | VoteRequest)]
     cluster.stabilize()
-    assert cluster[3].forgot
+    assert cluster[3].has_outdated_disk
     assert told == {1: (3,), 2: (3,), 3: (3,)}
     cluster[3].step(vote)
     cluster.settle(3)
@@ -63,7 +63,7 @@ def test_rollback_is_detected_even_after_the_peers_restart() -> None:
         cluster.restart(id)
     cluster.restart(3)
     cluster.stabilize()
-    assert [cluster[id].forgot for id in (1, 2, 3)] == [False, False, True]
+    assert [cluster[id].has_outdated_disk for id in (1, 2, 3)] == [False, False, True]
 
 
 def test_log_missing_acknowledged_entries_is_detected() -> None:
@@ -75,7 +75,7 @@ def test_log_missing_acknowledged_entries_is_detected() -> None:
     cluster.nodes[3].disk = copy
     cluster.restart(3)
     cluster.tick_all(3, ids=(1,))
-    assert cluster[3].forgot
+    assert cluster[3].has_outdated_disk
 
 
 @pytest.mark.parametrize("keeps_writes", [False, True])
@@ -94,7 +94,7 @@ def test_crash_is_not_mistaken_for_a_rollback(keeps_writes: bool) -> None:
         cluster.tick_all(6)
         cluster.elect(2)
         cluster.elect(1)
-    assert not any(cluster[id].forgot for id in (1, 2, 3))
+    assert not any(cluster[id].has_outdated_disk for id in (1, 2, 3))
     assert cluster.nodes[3].commands[-1] == b"5"
 
 
@@ -106,7 +106,7 @@ def test_message_from_before_a_restart_does_not_signal_a_rollback() -> None:
     cluster.stabilize()
     cluster[1].step(late[0])
     cluster.stabilize()
-    assert not cluster[3].forgot
+    assert not cluster[3].has_outdated_disk
 
 
 def test_group_restored_as_a_whole_keeps_working() -> None:
@@ -124,7 +124,7 @@ def test_group_restored_as_a_whole_keeps_working() -> None:
         cluster.restart(id)
     cluster.stabilize()
     cluster.elect(2)
-    assert not any(cluster[id].forgot for id in (1, 2, 3))
+    assert not any(cluster[id].has_outdated_disk for id in (1, 2, 3))
 
 
 def test_disk_without_a_start_count_is_not_reported_as_rolled_back() -> None:
@@ -136,7 +136,7 @@ def test_disk_without_a_start_count_is_not_reported_as_rolled_back() -> None:
         cluster.nodes[3].disk.hard_state = HardState(state.term, state.vote, state.epoch)
         cluster.restart(3)
         cluster.tick_all(20)
-        assert not cluster[3].forgot
+        assert not cluster[3].has_outdated_disk
 
 
 def test_member_waiting_to_join_writes_nothing() -> None:
@@ -166,4 +166,4 @@ def test_older_member_ignores_the_started_message() -> None:
 def test_reply_about_an_earlier_start_does_not_signal_a_rollback() -> None:
     cluster = group()
     cluster[3].step(StartReply(3, 1, 0, EPOCH, 12345, False))
-    assert not cluster[3].forgot
+    assert not cluster[3].has_outdated_disk

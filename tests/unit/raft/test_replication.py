@@ -394,7 +394,7 @@ def test_heartbeat_never_commits_beyond_the_followers_log() -> None:
     cluster = LocalRaft(3)
     cluster[1].step(Heartbeat(1, 2, 5, EPOCH, 99, 1))
     assert cluster[1].commit_index == 0
-    assert cluster[1].forgot
+    assert cluster[1].has_outdated_disk
 
 
 def test_memory_does_not_grow_with_what_is_compacted() -> None:

@@ -12,7 +12,7 @@ import trio
 
 from pyswarm.agent import Exited, Started, TaskFailed, TaskGone
 from pyswarm.agent.executor import drop_line
-from pyswarm.agent.progress import exit_error
+from pyswarm.agent.progress import exit_error_text
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
@@ -108,10 +108,10 @@ class TaskContainer:
         if health_of(details) == "unhealthy":
             await self.end()
             ended = unhealthy_exit(details)
-            raise TaskFailed(exit_error(ended), exit_code=ended.code, note=ended.note)
+            raise TaskFailed(exit_error_text(ended), exit_code=ended.code, note=ended.note)
         if has_ended(state) and health_of(details) and state.get("ExitCode"):
             ended = exit_status(details, is_podman=self.client.is_podman)
-            raise TaskFailed(exit_error(ended), exit_code=ended.code)
+            raise TaskFailed(exit_error_text(ended), exit_code=ended.code)
 
     async def wait(self) -> Exited:
         """Wait for its end; end it if it becomes unhealthy."""

@@ -29,12 +29,12 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
     that it is about to issue. Times are epoch seconds; ``theirs`` is 0 if it is not known.
     """
     with parse_errors("the manager's certificate"):
-        shown = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]
+        certificates = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]
     begin = max(
         theirs - BACKDATE_S,
-        *(to_seconds(certificate.not_valid_before_utc) for certificate in shown),
+        *(to_seconds(certificate.not_valid_before_utc) for certificate in certificates),
     )
-    end = min(to_seconds(certificate.not_valid_after_utc) for certificate in shown)
+    end = min(to_seconds(certificate.not_valid_after_utc) for certificate in certificates)
     if begin <= ours <= end:
         return
     problem = "are not valid yet" if ours < begin else "have expired"

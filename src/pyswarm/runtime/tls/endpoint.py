@@ -524,8 +524,8 @@ class TlsEndpoint:
             message = wire.decode_content(kind, content)
         except InvalidArgument as problem:
             node = peer.node_id if peer is not None else ""
-            about = {"node": node, "error": str(problem), "hint": problem.hint}
-            self._refuse("garbage", addr=connection.addr, **about)
+            fields = {"node": node, "error": str(problem), "hint": problem.hint}
+            self._refuse("garbage", addr=connection.addr, **fields)
             raise
         if type(message) is RaftPacket or type(message) is OpenSession:
             # These messages report the peer's current address. ``connection.addr`` is the address
@@ -572,13 +572,13 @@ def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
     """Describe a failed connection, with its underlying cause, for an error message."""
     cause = cause_of(problem)
     tls = isinstance(cause, ssl.SSLError)
-    about_trust = tls and any(word in str(cause).upper() for word in TRUST_ERROR_MARKERS)
+    is_trust_error = tls and any(marker in str(cause).upper() for marker in TRUST_ERROR_MARKERS)
     reason = (cause.strerror if isinstance(cause, OSError) else "") or str(cause)
     if tls:
         reason = f"TLS: {reason}"
     elif isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:
         reason = os.strerror(cause.errno)  # without the address, which is reported separately
-    return SessionBroken(addr, reason or type(cause).__name__, about_trust)
+    return SessionBroken(addr, reason or type(cause).__name__, is_trust_error)
 
 
 def _set_socket_options(tcp: trio.SocketStream) -> None:

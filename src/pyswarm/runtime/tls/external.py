@@ -109,8 +109,8 @@ async def request_certificate(
 
 async def probe(external: SigningFunction, cert_pem: bytes, swarm_id: str, now: float) -> None:
     """Check that the external CA signs for the root ``cert_pem``. Raises ``ExternalCAFailed``."""
-    nobody = Identity("probe", Role.WORKER, swarm_id)
+    probe_identity = Identity("probe", Role.WORKER, swarm_id)
     csr = create_csr(create_key())
     await request_certificate(
-        external, RootCA.load(cert_pem), csr, nobody, now=now, expiry_s=3600.0
+        external, RootCA.load(cert_pem), csr, probe_identity, now=now, expiry_s=3600.0
     )

@@ -158,10 +158,10 @@ class SendQueue:
         """Remove and return every message that has not been started."""
         taken = []
         for lane, messages in enumerate(self._lanes):
-            begun = messages.popleft() if messages and self._sent[lane] else None
+            partly_sent = messages.popleft() if messages and self._sent[lane] else None
             taken += [(Lane(lane), message) for message in messages]
             messages.clear()
-            if begun is not None:
-                messages.append(begun)
+            if partly_sent is not None:
+                messages.append(partly_sent)
         self.waiting_bytes = sum(len(message) for lane in self._lanes for message in lane)
         return taken

@@ -154,12 +154,12 @@ async def join(
 ) -> tuple[JoinReply, Credentials]:
     """Join the swarm. Raises the manager's refusal, or ``Unavailable`` if none answered."""
     last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
-    context, began = joining_context(root_pem), trio.current_time()
+    context, started_at = joining_context(root_pem), trio.current_time()
     with TrackedWrites():
         with trio.move_on_after(JOIN_TIMEOUT_S):
             while (
                 MANAGER_COUNT_KEY not in last_error.details
-                or trio.current_time() < began + NO_LEADER_S
+                or trio.current_time() < started_at + NO_LEADER_S
             ):
                 for remote in remotes:
                     try:

@@ -159,7 +159,7 @@ class Renewer:
     async def follow_trust(self) -> None:
         """Trust the roots that the leader names, and report this node's certificate to it."""
         agent, credentials = self._node.machine.agent, self._endpoint.credentials
-        trust = credentials.trust.told(agent.trust)
+        trust = credentials.trust.newer(agent.trust)
         if trust.root and (trust.root, trust.coming) != (
             credentials.root_pem,
             credentials.coming_pem,

@@ -180,10 +180,10 @@ def checked_decoder(cls: type) -> Decode:
             hints = typing.get_type_hints(cls)
             names = [field.name for field in attrs.fields(cls)]
             plain = [(name, hints[name]) for name in names if hints[name] in _PLAIN]
-        made: Any = wire.decode(cls, content)
+        decoded: Any = wire.decode(cls, content)
         for name, hint in plain:
-            check_plain(getattr(made, name), hint)
-        return made
+            check_plain(getattr(decoded, name), hint)
+        return decoded
 
     return decode
 

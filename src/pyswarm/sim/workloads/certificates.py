@@ -94,7 +94,7 @@ class CertificateWorkload(MemberWorkload):
         self._roots = 0
         self._known: Store | None = None
         """The newest store at the last check: all managers may be down for a while."""
-        self._heard: list[Violation] = []
+        self._expiry_violations: list[Violation] = []
         self.expired: int = 0  # hosts that were off for longer than their certificate lasted
         self._due: dict[str, float] = {}
         """For each host, the time since which its certificate is due for renewal and nothing
@@ -106,7 +106,7 @@ class CertificateWorkload(MemberWorkload):
             return (
                 *kinds,
                 *[self._label] * 20,
-                *[self._absence] * 6,
+                *[self._stop_for_a_while] * 6,
                 *[self._replace_expired_hosts] * 4,
             )
         return (
@@ -151,18 +151,18 @@ class CertificateWorkload(MemberWorkload):
             self._world.at(RESTART_S * self._rng.random(), partial(self._restart_host, host))
         return None
 
-    def _absence(self, store: Store) -> Any:
+    def _stop_for_a_while(self, store: Store) -> Any:
         """Stop a node for a while, unless the managers would lose their quorum."""
         host = self._rng.choice(list(self._world.up()))
-        seats = [node for node in store.nodes() if node.manager is not None]
+        managers = [node for node in store.nodes() if node.manager is not None]
         node = store.node(host.node_id)
         longest = self._rng.choice(ABSENCES_S)
         if node is None or len(list(self._world.up())) <= MEMBERS_MIN:
             return None
         if node.should_be_manager or node.manager is not None:
             longest = min(longest, MANAGER_ABSENCE_S)
-            up = sum(self._is_up(one.id) for one in seats)
-            if 2 * (up - 1) <= len(seats):
+            up = sum(self._is_up(manager.id) for manager in managers)
+            if 2 * (up - 1) <= len(managers):
                 return None
             if host is self._world.leader() and self._rng.chance(LEADER_SKIP_SHARE):
                 return None
@@ -197,14 +197,14 @@ class CertificateWorkload(MemberWorkload):
             self._rejoin(host)
         else:
             self._world.start(host)
-            self._world.at(REJOIN_AFTER_S, lambda: self._was_heard(host))
+            self._world.at(REJOIN_AFTER_S, lambda: self._check_rejected_and_rejoin(host))
 
-    def _was_heard(self, host: SimulatedHost) -> None:
+    def _check_rejected_and_rejoin(self, host: SimulatedHost) -> None:
         store = newest_store(self._world)
         node = store.node(host.node_id) if store is not None else None
         if node is not None and node.state is NodeState.READY:
             text = f"{host.name} was heard, though its certificate has expired"
-            self._heard.append(Violation("expiry", text))
+            self._expiry_violations.append(Violation("expiry", text))
         self._rejoin(host)
 
     def _rejoin(self, host: SimulatedHost) -> None:
@@ -222,7 +222,7 @@ class CertificateWorkload(MemberWorkload):
         self._known = store = newest_store(self._world) or self._known
         if store is None:
             return []
-        heard, self._heard = self._heard, []
+        heard, self._expiry_violations = self._expiry_violations, []
         return [
             *super().wrong(),
             *heard,
@@ -239,10 +239,10 @@ class CertificateWorkload(MemberWorkload):
         self.certificates.untrusted_peers.clear()
 
     def _overdue_renewals(self, store: Store) -> Iterator[Violation]:
-        now, is_well = self._world.now, self._is_healthy()
+        now, is_healthy = self._world.now, self._is_healthy()
         for host in self._world.hosts.values():
             holder = self.certificates.holder(host)
-            if holder is None or not is_well or not self._should_renew(host, holder, store):
+            if holder is None or not is_healthy or not self._should_renew(host, holder, store):
                 self._due.pop(host.name, None)
                 continue
             since = self._due.setdefault(host.name, now)
@@ -261,8 +261,8 @@ class CertificateWorkload(MemberWorkload):
             return False
         assert leader.machine is not None and leader.machine.manager is not None
         voters = leader.machine.manager.replica.configuration.voters
-        seated = [host.machine.manager for host in self._world.managers() if host.machine]
-        up = sum(one is not None and one.replica.id in voters for one in seated)
+        managers = [host.machine.manager for host in self._world.managers() if host.machine]
+        up = sum(manager is not None and manager.replica.id in voters for manager in managers)
         return 2 * up > len(voters)
 
     # -- convergence

@@ -153,8 +153,8 @@ class LocksWorkload(Workload):
         world.at(caller.ttl * RENEW_FRACTION, lambda: self._renew(caller))
 
     def _release(self, store: Store) -> None:
-        if living := self._live_callers():
-            caller = self._rng.choice([caller for caller in living if caller.token] or living)
+        if live := self._live_callers():
+            caller = self._rng.choice([caller for caller in live if caller.token] or live)
             caller.has_ended = True
             self._send(caller, ReleaseLock(caller.id), self._on_answer)
 
@@ -169,8 +169,8 @@ class LocksWorkload(Workload):
             self._send(caller, body, self._on_answer, scope)
 
     def _pause(self, store: Store) -> None:
-        if living := self._live_callers():
-            caller = self._rng.choice(living)
+        if live := self._live_callers():
+            caller = self._rng.choice(live)
             caller.paused_until = self._world.now + self._rng.uniform(0, 2 * caller.ttl)
 
     def _set_clock(self, store: Store) -> None:

@@ -230,9 +230,11 @@ class MemberWorkload(Workload):
     def _remove_lost(self, store: Store) -> Any:
         """Remove a node without force, unless it still asks to join."""
         joining = [host for host in map(self._world.hosts.get, self._waiting) if host is not None]
-        asking = {host.addr for host in joining if host.identity is None}
+        joining_addrs = {host.addr for host in joining if host.identity is None}
         workers = [
-            node for node in store.nodes() if not node.should_be_manager and node.addr not in asking
+            node
+            for node in store.nodes()
+            if not node.should_be_manager and node.addr not in joining_addrs
         ]
         lost = [node for node in workers if node.state is NodeState.DOWN]
         chosen = self._rng.choice(lost or workers) if workers else None
@@ -251,22 +253,24 @@ class MemberWorkload(Workload):
         leader = self._world.leader()
         if leader is None or leader.machine is None:
             return None
-        settled = leader.machine.store
-        liars = [
+        committed = leader.machine.store
+        forgers = [
             identity
             for host in self._world.hosts.values()
             if (identity := self._certified.get(host.node_id, host.identity)) is not None
             and (
-                (node := settled.node(identity.node_id)) is None
+                (node := committed.node(identity.node_id)) is None
                 or not (node.should_be_manager or node.role is Role.MANAGER)
             )
         ]
-        if liars:
+        if forgers:
             self._forged += 1
             body = CreateConfig(ConfigSpec(FORGED), Sealed(1, b"", b"simulated", 9, b""))
             request = Request(f"forged {self._forged}", body, None)
             message = ForwardRequest(self._forged, request)
-            self._world.tell(leader, FromPeer(self._rng.choice(liars), "liar:2377", message))
+            self._world.send_input(
+                leader, FromPeer(self._rng.choice(forgers), "liar:2377", message)
+            )
         return None
 
     def wrong(self) -> list[Violation]:
@@ -290,11 +294,11 @@ class MemberWorkload(Workload):
         """
         if any(self._world.hosts[name].identity is None for name in self._waiting):
             return True  # a host still asks to join
-        living = activations(self._remaining_nodes(store))
-        bodies = [*self._promotions(store), *living, *self._removals(store)]
+        reactivations = activations(self._remaining_nodes(store))
+        bodies = [*self._promotions(store), *reactivations, *self._removals(store)]
         hosts = self._world.hosts.values()
         return self._send_repairs(host, bodies) or any(
-            self._is_still_leaving(one, store) for one in hosts
+            self._is_still_leaving(other_host, store) for other_host in hosts
         )
 
     def _is_still_leaving(self, host: SimulatedHost, store: Store) -> bool:
@@ -303,30 +307,30 @@ class MemberWorkload(Workload):
 
     def _remaining_nodes(self, store: Store) -> list[Node]:
         """Return the nodes that will stay."""
-        here = {
+        staying = {
             host.node_id
             for host in self._world.up()
             if not self._is_lost(host, store) and host.name not in self._leaving
         }
-        return [node for node in store.nodes() if node.id in here]
+        return [node for node in store.nodes() if node.id in staying]
 
     def _is_lost(self, host: SimulatedHost, store: Store) -> bool:
         """Return whether all managers that a node knows have left during its absence."""
         assert host.machine is not None
         known = {manager.addr for manager in host.machine.managers}
         node = store.node(host.node_id)
-        seat = host.machine.manager
-        seated = node.manager if node is not None else None
-        is_raft_member = seat and seated and seat.replica.id == seated.member_id
+        member = host.machine.manager
+        status = node.manager if node is not None else None
+        is_raft_member = member and status and member.replica.id == status.member_id
         return not is_raft_member and not any(
             node.manager is not None and node.addr in known and node.id != host.node_id
             for node in store.nodes()
         )
 
     def _promotions(self, store: Store) -> Iterator[Any]:
-        living = self._remaining_nodes(store)
-        managers = [manager for manager in living if manager.spec.desired_role is Role.MANAGER]
-        others = [node for node in living if node.spec.desired_role is Role.WORKER]
+        remaining = self._remaining_nodes(store)
+        managers = [manager for manager in remaining if manager.spec.desired_role is Role.MANAGER]
+        others = [node for node in remaining if node.spec.desired_role is Role.WORKER]
         for node in others[: max(0, MANAGERS_MIN - len(managers))]:
             yield node_update(node, desired_role=Role.MANAGER)
 

@@ -307,7 +307,7 @@ class ReplicaWorkload(Workload):
                 yield from self._form(host)
             elif host.machine is not None and lacks_leader(host.machine):
                 survey = self._survey(host, self._resolve())
-                self._world.tell(host, peers_found(_own_state(host), survey))
+                self._world.send_input(host, peers_found(_own_state(host), survey))
             yield
 
     def _form(self, host: SimulatedHost) -> Steps:
@@ -441,8 +441,8 @@ class ReplicaWorkload(Workload):
         """Remove dead nodes as an operator would, unless the swarm is elastic."""
         if self._policy.is_elastic or self._step:
             return False
-        here = [known_host.node_id for known_host in self._world.hosts.values()]
-        dead = [node for node in store.nodes() if node.id not in here]
+        host_node_ids = [known_host.node_id for known_host in self._world.hosts.values()]
+        dead = [node for node in store.nodes() if node.id not in host_node_ids]
         for node in dead:
             demotion = node_update(node, desired_role=Role.WORKER)
             body = demotion if node.should_be_manager else RemoveNode(node.id, True)

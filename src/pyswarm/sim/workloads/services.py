@@ -169,8 +169,10 @@ class Workload:
 
     def unsettled(self, store: Store) -> list[str]:
         """Describe everything that has not converged yet, other than services and nodes."""
-        here = [host.node_id for host in self._world.hosts.values()]
-        return [f"no host is node {node.id}" for node in store.nodes() if node.id not in here]
+        host_node_ids = [host.node_id for host in self._world.hosts.values()]
+        return [
+            f"no host is node {node.id}" for node in store.nodes() if node.id not in host_node_ids
+        ]
 
     def _schedule_next(self) -> None:
         self._world.at(2 * self.every_s * self._times.random(), self._send_random_request)
@@ -328,8 +330,10 @@ class Workload:
         return CreateNetwork(NetworkSpec(name=f"network-{self._name_count}"))
 
     def _remove_network(self, store: Store) -> Any:
-        mine = [network for network in store.networks() if network.spec.name.startswith("network-")]
-        return RemoveNetwork(self._rng.choice(mine).id) if mine else None
+        own_networks = [
+            network for network in store.networks() if network.spec.name.startswith("network-")
+        ]
+        return RemoveNetwork(self._rng.choice(own_networks).id) if own_networks else None
 
     def _create_payload(self, store: Store) -> Any:
         self._name_count += 1

@@ -78,7 +78,8 @@ class StackWorkload(Workload):
         new = ChosenVersion(next_name(store, "secret", key, [key]), is_new=True, sealed=sealed)
         chosen: dict[tuple[Kind, str], ChosenVersion] = {("secret", key): new}
         wanted = {
-            one: with_chosen_versions(store, spec, chosen) for one, spec in stack.services.items()
+            service_name: with_chosen_versions(store, spec, chosen)
+            for service_name, spec in stack.services.items()
         }
         steps = deployment_steps(store, stack, wanted, chosen, prune=True)
         return Together(steps, name, inverse_steps(store, steps))
@@ -115,7 +116,7 @@ class StackWorkload(Workload):
             for host in self._world.managers()
             if host.machine is not None and host.machine.manager is not None
             for stack in deployed_stacks(host.machine.manager.store)
-            for numbers in (sorted({one.spec.labels[NUMBER] for one in stack.services}),)
+            for numbers in (sorted({service.spec.labels[NUMBER] for service in stack.services}),)
             if len(numbers) > 1
         ]
         return super().wrong() + torn

@@ -32,7 +32,7 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.references import named, references, renamed, with_references
+from pyswarm.model.references import reference_parts, references, with_id_and_name, with_references
 from pyswarm.node.preview import quorum_warning
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import Rollout
@@ -228,11 +228,13 @@ async def _with_references(cluster: Cluster, spec: ServiceSpec) -> ServiceSpec:
         one.target for one in spec.task.networks if one.target not in networks
     ):
         await cluster.networks.create(NetworkSpec(name, driver=drivers.get(name, "overlay")))
-    for kind, _, name, _ in map(named, references(spec.task)):
+    for kind, _, name, _ in map(reference_parts, references(spec.task)):
         objects = cluster.secrets if kind == "secret" else cluster.configs
         if name not in [one.name for one in await objects.list()]:
             await objects.create(name, b"placeholder")
-    task = with_references(spec.task, lambda one: renamed(one, "", named(one)[2]))
+    task = with_references(
+        spec.task, lambda one: with_id_and_name(one, "", reference_parts(one)[2])
+    )
     return attrs.evolve(spec, task=task)
 
 

@@ -31,7 +31,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.images import is_image_reference
-from pyswarm.model.references import named, references, with_container
+from pyswarm.model.references import reference_parts, references, with_container
 from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
 from pyswarm.node import control
 from pyswarm.node.context import Context
@@ -183,7 +183,7 @@ def _completed(spec: ServiceSpec, tx: Transaction, context: Context) -> ServiceS
         if tx.network(name) is None and tx.by_name("network", name) is None:
             # The size of an unknown network is unknown too, so it gets a driver without addresses.
             tx.create(Network(name, NetworkSpec(name, driver=drivers.get(name, "bridge"))), GIVEN)
-    for kind, _, name, _ in map(named, references(spec.task)):
+    for kind, _, name, _ in map(reference_parts, references(spec.task)):
         if tx.by_name(kind, name) is None:
             is_secret = kind == "secret"
             made = Secret(name, SecretSpec(name)) if is_secret else Config(name, ConfigSpec(name))

@@ -98,7 +98,7 @@ async def _run_member(settings: Settings, prepare: Prepare) -> AsyncIterator[Mem
             nursery.start_soon(
                 refresh_description, node, describe, SelfCheck(node, prepared.executor)
             )
-            if prepared.disk.is_lasting:
+            if prepared.disk.is_persistent:
                 nursery.start_soon(save_commit_hints, node, prepared.disk)
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
