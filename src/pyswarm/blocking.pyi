@@ -30,6 +30,7 @@ from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.objects import Config
 from pyswarm.model.objects import Endpoint
+from pyswarm.model.objects import JobStatus
 from pyswarm.model.objects import Lock
 from pyswarm.model.objects import ManagerStatus
 from pyswarm.model.objects import Network as Network_
@@ -41,7 +42,6 @@ from pyswarm.model.objects import Service
 from pyswarm.model.objects import Swarm
 from pyswarm.model.objects import Task
 from pyswarm.model.objects import TaskStatus
-from pyswarm.model.objects import JobStatus
 from pyswarm.model.objects import UpdateStatus
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.serializable import Json

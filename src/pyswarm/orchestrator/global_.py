@@ -86,7 +86,7 @@ class GlobalServices:
             for service_id in self._services:
                 self._nodes_of(service_id).add(node_id)
         self._nodes = {}
-        for service_id in sorted(self._pairs, key=lambda id: service_order(tx, id)):
+        for service_id in sorted(self._pairs, key=lambda key: service_order(tx, key)):
             service = tx.service(service_id)
             if service is None or not is_global(service):
                 del self._pairs[service_id]

@@ -108,7 +108,7 @@ class Updates:
                 self._on_node(tx, change)
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
-        for service_id in sorted(self._due, key=lambda id: service_order(tx, id)):
+        for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
             if tx.room <= 0:
                 return
             if self._reconcile_service(tx, service_id, now, rng):
