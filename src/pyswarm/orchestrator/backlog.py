@@ -125,7 +125,7 @@ class ServiceBacklog:
             self.discard(service_id)
             key = self._keys[service_id] = service_order(view, service_id)
             self._ordered.add(key)
-        first = self._ordered.first() if self._keys else None
+        first = self._ordered.first()
         return None if first is None else first[-1]
 
     def __bool__(self) -> bool:

@@ -22,7 +22,7 @@ from pyswarm.scheduler.group import TaskGroup, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.preemption import Waiting
-from pyswarm.scheduler.reservations import holds_room, is_reservation, reservation_for, without
+from pyswarm.scheduler.reservations import holds_room, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import is_job
 
@@ -47,20 +47,26 @@ class Backfill:
     ) -> None:
         self.reservations: dict[str, Task] = {}
         """The placeholders of the tasks that have found room, by task id."""
+        self.awaits_services: bool = False
+        """Whether a task has found room only because later work is expected to end."""
         self._state, self._priority, self._since = state, priority, since
         self._service_id, self._own = service_id, own
         self._taken: dict[int, list[Task]] = {}  # placeholders by node index
+        self._trials: dict[int, NodeInfo] = {}  # nodes as they will be, with these placeholders
         self._counts: dict[int, int] = {}
+        self._keeps_some = False  # whether the service may have reservations in force
 
     def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> None:
         """Find a node for as many tasks as possible, beside the service's ``earlier`` placeholders,
         which are not on their nodes yet."""
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
+        self._keeps_some = len(waiting) < len(waiting[0][0].tasks)
         for placeholder in earlier:
             self._add(state.by_id[placeholder.node_id], placeholder)
         for since in (NEVER, self._since):  # at first, no service is expected to end
             left: dict[TaskGroup, list[Task]] = {}
+            self._trials = {}
             for group, task in waiting:
                 group.counts = self._counts
                 if task.id in self.reservations:
@@ -104,16 +110,28 @@ class Backfill:
             needs_services = not shape.fits(common._later(info, NEVER))
             return (needs_services, _shortage(info, shape), info.index), True
 
-        return sorted(answers.catch_up(self._state, evaluate).values())
+        def is_own(task: Task) -> bool:
+            return is_reservation(task) and task.replaces in group.tasks
+
+        # The group's reservations that were not lifted must not change the order.
+        ranks = dict(answers.catch_up(self._state, evaluate))
+        for info in map(self._state.node_at, list(ranks) if self._keeps_some else ()):
+            if any(map(is_own, info.tasks.values())):
+                ranks[info.index] = evaluate(without(info, is_own))[0] or ranks[info.index]
+        return sorted(ranks.values())
 
     def _take(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
-        trial = without(info, lambda other: self._ends(other, since))
-        for placeholder in self._taken.get(info.index, ()):
-            trial.add(placeholder)
-        if self._state.rejected_by(trial, group) is not None:
+        state = self._state
+        if (trial := self._trials.get(info.index)) is None:
+            trial = self._trials[info.index] = without(info, lambda one: self._ends(one, since))
+            for placeholder in self._taken.get(info.index, ()):
+                trial.add(placeholder)
+        if state.rejected_by(trial, group) is not None:
             return False
-        self.reservations[task.id] = reservation_for(task, trial)
-        self._add(info, self.reservations[task.id])
+        placeholder = self.reservations[task.id] = state.reservations.placeholder_for(task, trial)
+        self.awaits_services |= since != NEVER
+        trial.add(placeholder)
+        self._add(info, placeholder)
         return True
 
     def _add(self, info: NodeInfo, placeholder: Task) -> None:

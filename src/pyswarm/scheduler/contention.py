@@ -43,6 +43,9 @@ class Contention(GroupPlacement):
         self._has_rewritten = False  # whether a task may be in more than one decision
         self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
         self._lines: dict[Hashable, str] = {}  # the job's task that reserves for its equals
+        self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
+        """The shapes and priorities for which neither a node nor a reservation was found, with the
+        end of the log ``freed`` at that moment, and the time since when the task had waited."""
         self._lowest_placed: int | None = None  # the lowest priority on any node, once needed
 
     # Groups
@@ -245,6 +248,7 @@ class Contention(GroupPlacement):
         waiting = [(group, task) for group in groups for task in group.in_order().values()]
         if not policy.is_gang:
             waiting = self._needing_room(waiting, max(limit - len(decisions), 1))
+            groups[0].keeps_reservations &= not waiting
         own = self._taken_over_by(task for _, task in waiting)
         is_ready = is_unfinished = False
         if waiting and (may_preempt or own):
@@ -264,9 +268,35 @@ class Contention(GroupPlacement):
         for group in groups:
             group.counts = self.counts_of(group.service_id)
         self._record_reservations(groups, found, decisions)
+        if waiting and not found and not own:
+            self._note_refusal(*waiting[0])
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self.reservations.must_renew = True  # more tasks may follow in the next call
         return is_ready
+
+    def _note_refusal(self, group: TaskGroup, task: Task) -> None:
+        """Remember that a task has found nothing, if tasks of other services cannot either."""
+        is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
+        if is_typical and self._is_plain(group) and not self._has_plugins:
+            self._refused[group.shape, group.policy.priority] = self.freed.end, task.created_at
+
+    def _is_refused(self, group: TaskGroup) -> bool:
+        """Leave a due group pending and return True if it needs what was just refused."""
+        freed_end, since = self._refused.get((group.shape, group.policy.priority), (-1, 0.0))
+        if freed_end != self.freed.end or not self._is_plain(group):
+            return False
+        for task in group.tasks.values():
+            if task.created_at < since or task.replaces in self.tasks:
+                return False
+        del self.due[group.key]
+        self._keep_pending(group)
+        return True
+
+    def _is_plain(self, group: TaskGroup) -> bool:
+        """Return whether the shape of a group is all that decides which nodes can take it."""
+        if group.policy.is_gang or group.max_replicas:
+            return False
+        return self.reservations.owners.keys().isdisjoint(group.tasks)
 
     def _may_preempt(self, group: TaskGroup) -> bool:
         """Return whether any task is stopping, or has a lower priority than ``group``."""
@@ -288,9 +318,12 @@ class Contention(GroupPlacement):
         return group.shape.dynamic and bool(may_end)
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
-        """Return the tasks that need more than kept room, with at most ``new_max`` newcomers."""
+        """Return the tasks that need more room than is set aside for them, with at most
+        ``new_max`` that had no reservation."""
         reservations, found = self.reservations, []
         for group, task in waiting:
+            if reservations.is_in_force(task.id):
+                continue
             if task.id in reservations.kept and _fits_kept_room(task):
                 info = self.by_id.get(reservations.kept[task.id].node_id)
                 if info is not None and group.shape.admits(info):
@@ -358,6 +391,12 @@ class Contention(GroupPlacement):
             search = Backfill(self, group.policy.priority, since, group.service_id, own)
             search.search(tasks, more.values())
             more = more | search.reservations
+            # Equal tasks that wait only for jobs never look for a better node.
+            group.keeps_reservations = (
+                not (found or own or search.awaits_services or group.max_replicas)
+                and group.oldest == len(group.tasks)
+                and all(task.created_at == since for task in group.tasks.values())
+            )
             if len(search.reservations) < len(tasks):
                 break
         return found if self._has_read_more() else more
@@ -375,6 +414,8 @@ class Contention(GroupPlacement):
                     reservations.reserve(placeholder)
                     turn = self.turn_of(task)
                     self._last_reserved = max(self._last_reserved or turn, turn)
+                elif not group.policy.is_gang and reservations.is_in_force(task.id):
+                    continue
                 elif task.id in reservations.reserved:
                     reservations.cancel(task.id)
                 if task.reserved_on != node_id:

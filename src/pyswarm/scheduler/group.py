@@ -79,6 +79,7 @@ class TaskGroup:
         "age",
         "oldest",
         "policy",
+        "keeps_reservations",
         "cluster",
         "_name",
     )
@@ -108,6 +109,8 @@ class TaskGroup:
         """The earliest :func:`queue_time` of the tasks."""
         self.oldest: int = 1  # the number of tasks with that time
         self._name = task.service_name
+        self.keeps_reservations: bool = False
+        """Whether each reservation of the tasks stays as it is until its own node changes."""
         self.text: str | None = None
         """The last reason given for pending tasks; None if there was none."""
 

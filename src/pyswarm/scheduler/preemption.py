@@ -15,7 +15,8 @@ When all tasks have room, every victim whose room turned out not to be needed is
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from heapq import heappop, heappush
+from heapq import heappop, heappush, nsmallest
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from pyswarm.model.objects import Task
@@ -24,9 +25,10 @@ from pyswarm.scheduler.group import TaskGroup, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
-from pyswarm.scheduler.strategy import paths_of
+from pyswarm.scheduler.strategy import BinPack, paths_of
 
 NO_VICTIM = -(1 << 62)  # below every priority
+_RANK = attrgetter("rank")
 
 Waiting = Sequence[tuple[TaskGroup, Task]]
 Size = tuple[int, int, int]  # thousandths of generic resources, nano-CPUs and bytes
@@ -48,16 +50,20 @@ class Room(NamedTuple):
     victims: tuple[Victim, ...]
     priority: int  # of the most important victim
     loss: tuple[int, ...]  # the number of tasks that stop, and their size
+    rank: tuple[float, ...]
+    """The order of rooms for a service that has no tasks on them and prefers no nodes."""
 
 
 def size_of(tasks: Iterable[Task]) -> Size:
     """Return what tasks reserve in total."""
-    reserved = [task.spec.resources.reservations for task in tasks]
-    return (
-        sum(need.amount for one in reserved for need in one.generic),
-        sum(one.nano_cpus for one in reserved),
-        sum(one.memory_bytes for one in reserved),
-    )
+    generic = nano_cpus = memory_bytes = 0
+    for task in tasks:
+        reserved = task.spec.resources.reservations
+        nano_cpus += reserved.nano_cpus
+        memory_bytes += reserved.memory_bytes
+        for need in reserved.generic:
+            generic += need.amount
+    return generic, nano_cpus, memory_bytes
 
 
 def _keeping_order(victim: Victim) -> tuple[object, ...]:
@@ -84,6 +90,7 @@ class Preemption:
         self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
         self._gangs: dict[str, Victim] = {}
         self._met_gang = False
+        self._packs = type(state.strategy) is BinPack
 
     def search(self, waiting: Waiting, own_nodes: Iterable[NodeInfo]) -> None:
         """Find room for as many tasks as possible, in their order."""
@@ -108,8 +115,8 @@ class Preemption:
         for group, task in waiting:
             group.counts = self._counts
             info = state.node_set_aside_for(task)
-            room = self._room(info, group) if info is not None else None
-            if room is not None and not room.victims and self._has_place(room.node, group):
+            room = self._room(info, group, may_preempt=False) if info is not None else None
+            if room is not None and self._has_place(room.node, group):
                 self._take(group, task, room)
             else:
                 left.setdefault(group, []).append(task)
@@ -137,7 +144,7 @@ class Preemption:
             priority, *rest = heaps[branch][0][:3]
             return priority, [levels.get(path, 0) for path in branch], rest
 
-        for index, room in self._rooms(group, tasks[0].node_id).items():
+        for index, room in self._rooms(group, tasks[0].node_id, len(tasks)).items():
             offer(index, room)
         for index, count in self._counts.items() if group.levels else ():
             for path in paths_of(group, state.node_at(index)):
@@ -157,8 +164,9 @@ class Preemption:
             for index in changed if task is not tasks[-1] else ():
                 offer(index, self._room(state.node_at(index), group))
 
-    def _rooms(self, group: TaskGroup, node_id: str) -> dict[int, Room | None]:
-        """Return the room on each node; only on ``node_id`` for a task created for that node."""
+    def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> dict[int, Room | None]:
+        """Return the room on each node that may be best for one of so many tasks; only on
+        ``node_id`` for a task created for that node."""
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
@@ -170,7 +178,19 @@ class Preemption:
             return common._room(info, group), not common._met_gang
 
         answers: NodeAnswers[Room] = state._answers_for("rooms", group)
-        rooms: dict[int, Room | None] = {**answers.catch_up(state, evaluate)}
+        cached = answers.catch_up(state, evaluate)
+        has_preferences = (
+            group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
+        )
+        rooms: dict[int, Room | None] = {}
+        if has_preferences or not (state.spreads or self._packs):
+            rooms |= cached
+        else:  # `Room.rank` applies to all nodes but those with the service's own tasks or room
+            count = tasks + len(self._counts) + len(self._changed)
+            rooms |= {
+                room.node.index: room for room in nsmallest(count, cached.values(), key=_RANK)
+            }
+            rooms |= {index: cached.get(index) for index in self._counts}
         return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
 
     def _has_place(self, info: NodeInfo, group: TaskGroup) -> bool:
@@ -204,7 +224,7 @@ class Preemption:
 
     # One node
 
-    def _room(self, info: NodeInfo, group: TaskGroup) -> Room | None:
+    def _room(self, info: NodeInfo, group: TaskGroup, *, may_preempt: bool = True) -> Room | None:
         """Return the node's room for one more task, with the fewest and smallest victims."""
         state = self._state
         if not group.shape.admits(info):
@@ -214,7 +234,7 @@ class Preemption:
         for task in info.tasks.values():
             if self._is_gone(task):
                 continue
-            if self._may_preempt(task):
+            if may_preempt and self._may_preempt(task):
                 is_gang = state.policy(task.service_id).is_gang
                 lower.setdefault(task.service_id if is_gang else task.id, []).append(task)
             else:
@@ -228,7 +248,9 @@ class Preemption:
         victims = self._choose(trial, group, candidates)
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
-        return Room(trial, victims, highest, (len(stopped), *size_of(stopped)))
+        loss = (len(stopped), *size_of(stopped))
+        score = state.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
+        return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
 
     def _choose(
         self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
@@ -254,7 +276,8 @@ class Preemption:
             (kept if exchange(candidate[1], []) else stopped).append(candidate)
         victims = []
         for victim, tasks in stopped:
-            smaller = [one for one in reversed(kept) if _cost(one[0]) < _cost(victim)]
+            cost = _cost(victim)
+            smaller = [one for one in reversed(kept) if _cost(one[0]) < cost]
             smaller.sort(key=lambda one: _cost(one[0]))
             other = next((one for one in smaller if exchange(tasks, one[1])), None)
             if other is not None:

@@ -4,7 +4,7 @@
 its successor has a node, and only a higher priority can take it.
 
 A *reservation* (``Task.reserved_on``) is room that a waiting task gets once other tasks have ended.
-It binds only the tasks that come later in the queue. So before an earlier task is served, all
+It binds only the tasks that come later in the queue. So before an earlier task is served, the
 reservations are *lifted*, and each owner renews its own when its turn comes.
 
 On a node, either kind is a *placeholder*: a pending copy of its owner that holds resources and host
@@ -13,7 +13,7 @@ ports, but is not active. Filters and rankings therefore need not know about res
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import attrs
 
@@ -58,6 +58,10 @@ def reservation_for(task: Task, node: NodeInfo) -> Task:
     needs = task.spec.resources.reservations.generic
     units = node.claim(needs) if node.has(needs) else ()
     return replace(_placeholder(RESERVED, task, node.id), assigned_generic=units)
+
+
+def _needs_units(task: Task) -> bool:
+    return bool(task.spec.resources.reservations.generic)
 
 
 def _kept_for(task: Task, room: KeptRoom) -> Task:
@@ -158,8 +162,8 @@ class Reservations:
         for task_id in self.kept:
             self.restore_kept(task_id)
         lifted, self._lifted = self._lifted, {}
-        for task_id, node_id in self.reserved.items() if lifted or self.must_renew else ():
-            info = self._nodes.get(node_id)
+        for task_id in self.reserved if self.must_renew else lifted:
+            info = self._nodes.get(self.reserved[task_id])
             if info is not None and RESERVED + task_id not in self._placeholders:
                 empty = NodeInfo(info.index, info.node, info.class_id)
                 self._put(lifted.get(task_id) or reservation_for(self.owners[task_id], empty))
@@ -207,6 +211,14 @@ class Reservations:
 
     # Reservations
 
+    def placeholder_for(self, task: Task, node: NodeInfo) -> Task:
+        """Return :func:`reservation_for`, or the task's lifted placeholder if that is as good."""
+        lifted = self._lifted.get(task.id)
+        is_same = lifted is not None and lifted.node_id == node.id and lifted.spec is task.spec
+        if lifted and is_same and lifted.endpoint is task.endpoint and not _needs_units(task):
+            return lifted
+        return reservation_for(task, node)
+
     def reserve(self, placeholder: Task) -> None:
         """Make or renew the reservation of a task."""
         self.cancel(placeholder.replaces)
@@ -223,13 +235,13 @@ class Reservations:
         """Return whether a task has a reservation that is not lifted."""
         return RESERVED + task_id in self._placeholders
 
-    def lift_all(self) -> Iterator[Task]:
-        """Lift all reservations until they are renewed; yields their owners."""
-        self.must_renew = False
-        for task_id in self.reserved:
-            if (placeholder := self._take(RESERVED + task_id)) is not None:
-                self._lifted[task_id] = placeholder
-            yield self.owners[task_id]
+    def lift(self, task_ids: Iterable[str]) -> list[Task]:
+        """Lift the reservations of these tasks until they are renewed; return the owners."""
+        owners = [self.owners[task_id] for task_id in task_ids if task_id in self.reserved]
+        for owner in owners:
+            if (placeholder := self._take(RESERVED + owner.id)) is not None:
+                self._lifted[owner.id] = placeholder
+        return owners
 
     def _put(self, placeholder: Task) -> None:
         info = self._nodes[placeholder.node_id]

@@ -20,7 +20,8 @@ changed.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import saved
@@ -135,10 +136,12 @@ class Scheduler(Contention):
             self.improve(node_id)
         self._end(decisions, limit)
         self._lowest_placed = None
+        self._refused.clear()
         self.regroup_changed()
         while len(decisions) < limit:
             self._serve_queue(self._wake(), decisions, limit)
             if not (self._has_freed_room or self._has_stopped_tasks):
+                self.ended_jobs.clear()
                 self._seen = self.freed.end  # trials and renewals have freed nothing in the end
                 break
         if self.reservations.owners:
@@ -169,9 +172,14 @@ class Scheduler(Contention):
         reservations = self.reservations
         if reservations.owners:
             reservations.update_nodes()
+        jobs, self.ended_jobs = self.ended_jobs, []
+        if jobs and not is_repeated and self._are_only_change(jobs):
+            self._wake_after_jobs()
+            return []
         freed = self._wake_pending(is_repeated)
         if reservations.reserved and self._must_lift(freed):
-            for task in reservations.lift_all():
+            reservations.must_renew = False
+            for task in reservations.lift(reservations.reserved):
                 if task.id in self.waiting:
                     self.make_due(self.waiting[task.id])
                 else:
@@ -224,6 +232,60 @@ class Scheduler(Contention):
         indexes = self.freed.since(seen)
         infos = self.nodes if indexes is None else map(self.nodes.__getitem__, indexes)
         return [info for info in infos if info is not None]
+
+    def _are_only_change(self, jobs: Sequence[str]) -> bool:
+        """Return whether only tasks of these jobs have freed room, and every search for a
+        reservation has expected them to end."""
+        reservations = self.reservations
+        if self.freed.end - self._seen != len(jobs) or self.freed.since(self._seen) is None:
+            return False
+        if self._has_plugins or self.on_neighbours or self.preassigned or not self.jobs:
+            return False
+        if self.stopping or reservations.kept or reservations.must_renew:
+            return False
+        return not any(
+            self._may_preempt(group)
+            or (key[0] in jobs and (group.max_replicas or group.policy.is_gang))
+            or (group.policy.is_gang and len(self._groups_of(key[0])) > 1)
+            for key, group in self.groups.items()
+        )
+
+    def _wake_after_jobs(self) -> None:
+        """Queue the groups that the ends of jobs concern, and lift only their reservations.
+
+        An expected end changes no reservation by itself. So nothing changes for the groups before
+        the first one that is due anyway, or that can start a task now.
+        """
+        freed = [self.node_at(index) for index in self.freed.since(self._seen) or ()]
+        concerned = [*self.due.values(), *(one for info in freed for one in self._may_start(info))]
+        if not concerned:
+            self._seen = self.freed.end
+            self.fewer_tasks.clear()
+            return
+        first = min(concerned, key=attrgetter("turn"))
+        turn, reservations = first.turn, self.reservations
+        for group in [one for one in self.groups.values() if one.turn >= turn]:
+            task_ids: Iterable[str] = group.tasks
+            if group is first and group.keeps_reservations and group.key not in self.due:
+                placeholders = (task for info in freed for task in info.tasks.values())
+                task_ids = [one.replaces for one in placeholders if is_reservation(one)]
+            reservations.lift(id for id in task_ids if id in group.tasks)
+            self.make_due(group)
+        self._wake_pending(is_repeated=False)
+        for key in [key for key, group in self.due.items() if group.turn < turn]:
+            del self.due[key]
+
+    def _may_start(self, info: NodeInfo) -> Iterator[TaskGroup]:
+        """Yield the first group of each pending shape that fits on a node, beside the reservations
+        that bind it."""
+        reserved = filter(is_reservation, info.tasks.values())
+        turns = {one.id: self.turn_of(self.reservations.owners[one.replaces]) for one in reserved}
+        for shape, pending in self.pending.items():
+            if shape.admits(info):
+                first = min(pending.groups.values(), key=attrgetter("turn"))
+                later = {id for id, turn in turns.items() if turn >= first.turn}
+                if shape.fits(without(info, lambda task: task.id in later)):  # noqa: B023
+                    yield first
 
     def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> bool:
         """Return whether a group of a pending shape may get a reservation on one of these nodes."""
@@ -287,6 +349,8 @@ class Scheduler(Contention):
                 if group.age <= turn[1]:  # otherwise its oldest task left after it was queued
                     if is_ordinary and len(group.tasks) == 1 and self._place_one(group, decisions):
                         continue
+                    if self._refused and self._is_refused(group):
+                        continue
                     self._serve_group(group, self._rival_of(group), decisions, limit)
                 if turn[3] in due:
                     _insert(queue, due[turn[3]].turn)
@@ -310,6 +374,9 @@ class Scheduler(Contention):
         freed_end = self.freed.end
         for pending in self.pending.values():
             verdicts = pending.verdicts
+            if self.reservations.owners and verdicts.position != self.altered.end:
+                # The reason of a gang also depends on what others leave of its own room.
+                pending.stale |= any(one.policy.is_gang for one in pending.groups.values())
             changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
@@ -323,8 +390,12 @@ class Scheduler(Contention):
             if not changed and not pending.stale:
                 continue
             pending.stale = False
+            common = ""  # the reason of the groups that have nothing but their shape in it
             for group in pending.groups.values():
-                text = self.reason(group, verdicts)
+                if self.filters or not self._is_plain(group):
+                    text = self.reason(group, verdicts)
+                else:
+                    text = common = common or self.reason(group, verdicts)
                 if text == group.text:
                     continue
                 group.text = text

@@ -100,6 +100,8 @@ class ClusterState:
         self.reservations: Reservations = Reservations(self.by_id, self.tasks, self._touch_reserved)
         self.stopping: dict[str, None] = {}  # the tasks on nodes that are being shut down
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
+        self.ended_jobs: list[str] = []
+        """The services of those that have left their nodes since the last decision."""
         self.latest_arrival: float = -inf
         """No other task that holds any has a slot that asked for room later than this."""
         self._priorities: Counter[int] = Counter()  # the services with each priority but 0
@@ -437,8 +439,10 @@ class ClusterState:
             self.stopping[task.id] = None
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
-        if self.jobs:
-            self.jobs.pop(task.id, None)
+        if task.id in self.jobs:
+            del self.jobs[task.id]
+            if self.reservations.reserved:
+                self.ended_jobs.append(task.service_id)
         if task.assigned_generic:
             self.cluster.demand.count(task, -1)
         if info.remove(task) or self.on_neighbours:
