@@ -474,8 +474,8 @@ class RunningNode:
             message = attrs.evolve(
                 message,
                 dependencies=tuple(
-                    attrs.evolve(one, payload=self._unseal(one.payload))
-                    for one in message.dependencies
+                    attrs.evolve(dependency, payload=self._unseal(dependency.payload))
+                    for dependency in message.dependencies
                 ),
             )
         complete = self.message_completers.get(type(message))

@@ -129,7 +129,7 @@ def _subject(body: Any) -> str:
     """Return a request's class with the id or name of its object, which is its first field."""
     first = getattr(body, attrs.fields(type(body))[0].name)
     if isinstance(first, tuple):  # the steps of a transaction
-        first = [_subject(one) if attrs.has(type(one)) else one for one in first]
+        first = [_subject(step) if attrs.has(type(step)) else step for step in first]
     elif attrs.has(type(first)):  # a spec
         first = getattr(first, "kind", ""), getattr(first, "name", "")
     elif not isinstance(first, str):
