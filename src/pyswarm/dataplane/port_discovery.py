@@ -21,6 +21,7 @@ from pyswarm.agent import Executor, TaskContext
 from pyswarm.agent.abilities import ListsProcesses
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, port_name
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.process_table import listening
 from pyswarm.ioutil.socket_table import listeners
 from pyswarm.model import PortConfig, PublishMode, Task
@@ -45,6 +46,8 @@ LINES = 20  # the last lines of a task's output, which are searched for them
 async def port_failure(executor: Executor, task: Task) -> str:
     """Return why a failed program that shares its host's network could not use its port; "" if that
     was not the reason."""
+    if virtual_clock() is not None:  # the host's ports must not affect a seeded history
+        return ""
     ports = task.endpoint.ports if task.endpoint is not None else ()
     closed = next(filter(None, map(_bind_error, ports)), "")
     return closed if closed and await could_not_bind(executor, task.id) else ""
@@ -101,8 +104,8 @@ class PortWatcher:
     def add(
         self, executor: object, task: TaskContext, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
-        """Call ``report`` whenever the task's ports change."""
-        if task.id not in self._watches:
+        """Call ``report`` whenever the task's ports change. In virtual time it can open none."""
+        if task.id not in self._watches and virtual_clock() is None:
             lists = executor if isinstance(executor, ListsProcesses) else None
             self._watches[task.id] = _Watch(task, lists, report)
             self._due.setdefault(int(trio.current_time() / TICK_S) - 1, []).append(task.id)

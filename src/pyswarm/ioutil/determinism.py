@@ -108,8 +108,8 @@ def _install_audit_hook() -> None:
 
 
 def _is_exempt() -> bool:
-    """Return whether the caller is not the application: a node's data plane opens its listeners in
-    virtual time too, and some libraries probe the system when they are imported."""
+    """Return whether the caller is not the application: a node's data plane asks the kernel for
+    free ports in virtual time too, and some libraries probe the system when they are imported."""
     for frame, _ in traceback.walk_stack(sys._getframe()):
         module = frame.f_globals.get("__name__", "")
         if module.startswith("pyswarm.dataplane.") or frame.f_code.co_name == "_find_and_load":
