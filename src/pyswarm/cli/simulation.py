@@ -8,7 +8,6 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -137,6 +136,8 @@ def simulate(
 
 def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) -> Iterator[History]:
     """Yield the histories of these seeds: first those in ``log``, which are not run again."""
+    from concurrent.futures import ProcessPoolExecutor  # it would slow the start of every command
+
     known = read_log(log, plan) if log is not None else {}
     yield from (known[seed] for seed in seeds if seed in known)
     missing = [seed for seed in seeds if seed not in known]
