@@ -215,7 +215,7 @@ async def test_a_gang_or_service_without_room_is_unhealthy(limit) -> None:
 
 async def test_a_follower_with_a_full_disk_makes_the_swarm_unhealthy() -> None:
     async with monitored(managers=3) as swarm:
-        disk = swarm.swarm._virtual("disks").hosts["node-3"].disk
+        disk = swarm.swarm._require_virtual("disks").hosts["node-3"].disk
         disk.is_full = True
         await swarm.cluster.configs.create("write", b"fails")
         await swarm.advance(30)
