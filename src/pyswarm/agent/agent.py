@@ -31,7 +31,7 @@ from pyswarm.agent.events import (
     TrafficChanged,
 )
 from pyswarm.agent.reporter import Reporter
-from pyswarm.agent.session import Session
+from pyswarm.agent.session import AgentSession
 from pyswarm.agent.worker import Worker
 from pyswarm.env import Rng
 from pyswarm.machine import Effect
@@ -61,7 +61,7 @@ class Agent:
     ) -> None:
         self.node_id = node_id
         self._reporter = Reporter()
-        self._session = Session(description, rng.child("session"))
+        self._session = AgentSession(description, rng.child("session"))
         self._worker = Worker(description, saved or {}, self._reporter.add)
         self._stopping = False
         self._stopped = False

@@ -69,15 +69,15 @@ class Dependencies:
 
     def _credentials(self, task_id: str) -> Iterable[FileSource]:
         """Yield the registry credentials, which are sent like a file but not written as one."""
-        found = self._by_key.get(("registry", task_id))
-        if found is not None:
-            yield FileSource("registry", task_id, "", "", found.payload)
+        dependency = self._by_key.get(("registry", task_id))
+        if dependency is not None:
+            yield FileSource("registry", task_id, "", "", dependency.payload)
 
     def _file(self, ref: Reference, task_id: str) -> FileSource:
         kind, id, name, file = reference_parts(ref)
-        found = self.find(kind, id, task_id)
+        dependency = self.find(kind, id, task_id)
         path = target_path(SECRETS_ROOT if kind == "secret" else CONFIGS_ROOT, file)
         if path == "/":
             raise TaskRejected(f"{kind} {name}: invalid target file name provided")
         owner = (ref.uid, ref.gid, ref.mode)
-        return FileSource(kind, id, name, path, found.payload, *owner, found.templating)
+        return FileSource(kind, id, name, path, dependency.payload, *owner, dependency.templating)

@@ -31,7 +31,7 @@ from pyswarm.model.step_notes import with_note
 
 
 @attrs.frozen
-class Step:
+class TaskStep:
     """One step: the executor's operation, and the state after it."""
 
     operation: Operation | None
@@ -39,27 +39,27 @@ class Step:
     message: str
 
 
-_ACCEPT = Step(None, TaskState.ACCEPTED, "accepted")
+_ACCEPT = TaskStep(None, TaskState.ACCEPTED, "accepted")
 
-STEPS: dict[TaskState, Step] = {
+STEPS: dict[TaskState, TaskStep] = {
     TaskState.NEW: _ACCEPT,
     TaskState.PENDING: _ACCEPT,
     TaskState.ASSIGNED: _ACCEPT,
-    TaskState.ACCEPTED: Step(None, TaskState.PREPARING, "preparing"),
-    TaskState.PREPARING: Step(Operation.PREPARE, TaskState.READY, "prepared"),
-    TaskState.READY: Step(None, TaskState.STARTING, "starting"),
-    TaskState.STARTING: Step(Operation.START, TaskState.RUNNING, "started"),
-    TaskState.RUNNING: Step(Operation.WAIT, TaskState.COMPLETE, "finished"),
+    TaskState.ACCEPTED: TaskStep(None, TaskState.PREPARING, "preparing"),
+    TaskState.PREPARING: TaskStep(Operation.PREPARE, TaskState.READY, "prepared"),
+    TaskState.READY: TaskStep(None, TaskState.STARTING, "starting"),
+    TaskState.STARTING: TaskStep(Operation.START, TaskState.RUNNING, "started"),
+    TaskState.RUNNING: TaskStep(Operation.WAIT, TaskState.COMPLETE, "finished"),
 }
 """The step from each state that is not final."""
 
-SHUT_DOWN = Step(Operation.SHUTDOWN, TaskState.SHUTDOWN, "shutdown")
+SHUT_DOWN = TaskStep(Operation.SHUTDOWN, TaskState.SHUTDOWN, "shutdown")
 
 INTERRUPTED = "stopped with its node"
 """The saved message of a task that its node stopped in order to shut down."""
 
 
-def next_step(state: TaskState, desired: TaskState) -> Step | None:
+def next_step(state: TaskState, desired: TaskState) -> TaskStep | None:
     """Return the next step from ``state`` towards ``desired``; None if there is none."""
     if desired >= TaskState.SHUTDOWN:
         return SHUT_DOWN if state < TaskState.COMPLETE else None
@@ -69,7 +69,7 @@ def next_step(state: TaskState, desired: TaskState) -> Step | None:
     return step
 
 
-def after_step(status: TaskStatus, step: Step) -> TaskStatus:
+def after_step(status: TaskStatus, step: TaskStep) -> TaskStatus:
     """Return the status after ``step`` succeeded."""
     assert step.to > status.state
     return replace(status, state=step.to, message=step.message, err="")
@@ -80,7 +80,9 @@ def exit_error_text(exited: Exited) -> str:
     return f"task: non-zero exit ({exited.code})" + (f": {exited.reason}" if exited.reason else "")
 
 
-def after_operation(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
+def after_operation(
+    status: TaskStatus, step: TaskStep, result: Started | Exited | None
+) -> TaskStatus:
     """Return the status after the executor finished the operation of ``step`` with this result."""
     if isinstance(result, Started):
         return attrs.evolve(
@@ -132,7 +134,7 @@ def with_temporary_error(status: TaskStatus, error: SwarmError) -> TaskStatus:
     return replace(status, err=format_error(error))
 
 
-def after_stop(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
+def after_stop(status: TaskStatus, step: TaskStep, result: Started | Exited | None) -> TaskStatus:
     """Return the status of a task that stopped on request; ``result`` may have its exit code."""
     status = after_step(status, step)
     return attrs.evolve(status, exit_code=result.code) if isinstance(result, Exited) else status

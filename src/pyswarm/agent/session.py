@@ -67,7 +67,7 @@ class Phase(Enum):
 OPEN = Phase.OPEN  # checked in every step, and enum members are slow to look up
 
 
-class Session:
+class AgentSession:
     """The agent's sessions, one after another. Methods return the messages to send."""
 
     def __init__(self, description: NodeDescription, rng: Rng) -> None:
@@ -170,7 +170,7 @@ class Session:
         self._assigned, self._changes, self._parts = None, 0, []
         self._requested = {}
         self._deadline = now + ANSWER_SECONDS
-        found: list[Effect] = [SessionFound(manager.addr)] if was_missed else []
+        effects: list[Effect] = [SessionFound(manager.addr)] if was_missed else []
         # An older request may have opened the session, even one from before this node's upgrade.
         # The description is repeated only once, so as not to flood a leader that always has
         # another.
@@ -178,8 +178,8 @@ class Session:
         is_known = reported is None or reported == introduced(self.description)
         self._has_resent_description = not (is_known or self._has_resent_description)
         if self._has_resent_description:
-            return found + self.reopen(now, "the leader has another description of this node")
-        return found + self.send_heartbeat(now)
+            return effects + self.reopen(now, "the leader has another description of this node")
+        return effects + self.send_heartbeat(now)
 
     def on_refused(
         self, now: float, message: SessionRefused, manager: ManagerAddress

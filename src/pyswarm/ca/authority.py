@@ -44,11 +44,11 @@ def signer(state: RootCAState) -> RootCA:
 
 
 def running_rotation(state: RootCAState) -> Rotation | None:
-    found = state.rotation
-    if found is None:
+    rotation = state.rotation
+    if rotation is None:
         return None
-    target = RootCA.load(found.cert, found.key or None)
-    return Rotation(current_root(state), target, found.cross_signed)
+    target = RootCA.load(rotation.cert, rotation.key or None)
+    return Rotation(current_root(state), target, rotation.cross_signed)
 
 
 def apply_rotation_request(

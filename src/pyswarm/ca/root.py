@@ -354,10 +354,10 @@ class RootCA:
 
 
 def _authority(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    found = extension(signer, x509.SubjectKeyIdentifier)
-    if found is None:
+    key_identifier = extension(signer, x509.SubjectKeyIdentifier)
+    if key_identifier is None:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(public_key_of(signer))
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(found)
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_identifier)
 
 
 def _check_dates(certificate: x509.Certificate, now: float) -> None:

@@ -66,7 +66,7 @@ from pyswarm.raft import RaftConfig
 from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, describe_node
 from pyswarm.runtime.location import CertificateExpired, check_addresses
 from pyswarm.runtime.network import Network
-from pyswarm.runtime.recovery import RestartOptions
+from pyswarm.runtime.recovery import ReopenOptions
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
@@ -278,7 +278,7 @@ class Host:
             if self._state is not HostState.LOCKED:
                 self.member()
                 raise NotLocked
-            how = RestartOptions(UnlockKey.parse(key))
+            how = ReopenOptions(UnlockKey.parse(key))
             settings = self._settings(self._addresses)
             try:
                 await self._start_node(settings, sdk.reopen(settings, how), self._addresses)
@@ -326,9 +326,7 @@ class Host:
                 self._set_state(HostState.LOCKED, SwarmLocked())
                 return
             settings = self._settings(self._addresses)
-            await self._start_node(
-                settings, sdk.reopen(settings, RestartOptions()), self._addresses
-            )
+            await self._start_node(settings, sdk.reopen(settings, ReopenOptions()), self._addresses)
         except NoNodeHere:
             self._set_state(HostState.INACTIVE)
         except DirectoryInUse:
@@ -391,12 +389,12 @@ class Host:
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
             await runner.end()
-            how = RestartOptions(member.directory.unlock_key, force_new_cluster=True)
+            how = ReopenOptions(member.directory.unlock_key, force_new_cluster=True)
             try:
                 member = await self._start_node(settings, sdk.reopen(settings, how), node_addresses)
             except SwarmError:
                 previous_settings = self._settings(previous_addresses)
-                previous_options = RestartOptions(how.unlock_key)
+                previous_options = ReopenOptions(how.unlock_key)
                 await self._start_node(
                     previous_settings,
                     sdk.reopen(previous_settings, previous_options),

@@ -376,8 +376,8 @@ class Dispatcher:
 
     def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
         """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
-        found = [view.network(attachment.network_id) for attachment in node.attachments]
-        return (*[network for network in found if network is not None], *self._local_networks)
+        networks = [view.network(attachment.network_id) for attachment in node.attachments]
+        return (*[network for network in networks if network is not None], *self._local_networks)
 
     def _current_trust(self, view: Reader) -> Trust:
         return attrs.evolve(self._trust, as_of=view.as_of)

@@ -117,12 +117,14 @@ def node_on(network_id: str, node: Node | None, view: Reader) -> NetworkMember |
         if node is not None and attachment.network_id == network_id:
             host, port = tunnel_endpoint(node, view)
             addresses = tuple(map(without_prefix, attachment.addresses))
-            found = NetworkMember(node.id, node.id, host, addresses, node.hostname, vxlan_port=port)
+            member = NetworkMember(
+                node.id, node.id, host, addresses, node.hostname, vxlan_port=port
+            )
             network = view.network(network_id)
             if host and node.description and network is not None and network.is_encrypted:
                 key = node.description.engine_labels.get(TUNNEL_LABEL, "")
-                return attrs.evolve(found, key=key)
-            return found
+                return attrs.evolve(member, key=key)
+            return member
     return None
 
 
@@ -207,10 +209,10 @@ class NetworkTable:
 
     def full_state(self, network_id: str, view: Reader) -> NetworkNews:
         """Return a network with all its services, tasks and nodes."""
-        found = self._full_states.get(network_id)
-        if found is None or found.network is not view.network(network_id):
-            found = self._full_states[network_id] = self._build_full_state(network_id, view)
-        return found
+        state = self._full_states.get(network_id)
+        if state is None or state.network is not view.network(network_id):
+            state = self._full_states[network_id] = self._build_full_state(network_id, view)
+        return state
 
     def _build_full_state(self, network_id: str, view: Reader) -> NetworkNews:
         tasks = [task_on(network_id, task, view) for task in view.tasks_using_network(network_id)]

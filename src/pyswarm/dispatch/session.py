@@ -240,11 +240,11 @@ class Session:
             if kind == "registry":
                 yield from _credentials(reader, id)
                 continue
-            found: Secret | Config | None = reader.get(kind, id)
-            if found is None:
+            obj: Secret | Config | None = reader.get(kind, id)
+            if obj is None:
                 continue
-            spec = found.spec
-            payload: Sealed | Driven | None = found.payload
+            spec = obj.spec
+            payload: Sealed | Driven | None = obj.payload
             if spec.driver is not None:
                 payload = Driven(spec.driver, spec.labels, self._first_user(kind, id))
             if payload is not None:

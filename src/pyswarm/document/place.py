@@ -122,10 +122,10 @@ class Place:
 
     def word(self, *words: str) -> str:
         """Return one of these words, ignoring case."""
-        found = self.text().strip().lower()
-        if found not in words:
+        lowered = self.text().strip().lower()
+        if lowered not in words:
             raise self.wrong(f"one of {', '.join(words)}")
-        return found
+        return lowered
 
     def flag(self) -> bool:
         """Return a boolean; YAML's older words for it are accepted, as in Docker."""

@@ -74,8 +74,8 @@ def read_documents(
     problem = None
     for loader in loaders:
         try:
-            found = Composer(file, tags, note).compose(iter(loader(text).get_event, None))
-            return [node for node in found if not getattr(node, "is_null", False)]
+            documents = Composer(file, tags, note).compose(iter(loader(text).get_event, None))
+            return [node for node in documents if not getattr(node, "is_null", False)]
         except yaml.MarkedYAMLError as error:
             problem = error
     raise _malformed(problem, text, file)
@@ -83,10 +83,10 @@ def read_documents(
 
 def refuse_comments(text: str, file: str) -> None:
     """Raise ``InvalidArgument`` for a comment in JSON, which YAML would read as part of a key."""
-    for found in JSON_COMMENT.finditer(text) if "//" in text or "/*" in text else ():
-        if found[1]:
-            line = text.count("\n", 0, found.start()) + 1
-            problem = f"a comment begins here with {found[1]}, but JSON has no comments"
+    for match in JSON_COMMENT.finditer(text) if "//" in text or "/*" in text else ():
+        if match[1]:
+            line = text.count("\n", 0, match.start()) + 1
+            problem = f"a comment begins here with {match[1]}, but JSON has no comments"
             raise refusal(file, line, problem, "comments begin with # in YAML; in JSON, remove it")
 
 

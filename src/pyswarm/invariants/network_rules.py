@@ -95,11 +95,15 @@ def _network_differences(
     fresh_view = NetworksView()
     fresh_view.learn(table.full(node, store), full=True)
     wanted = overlay_rules(fresh_view, node.id)
-    rules = {subject: found for subject, found in received.rules.items() if found}
-    if difference := _difference(rules, {rule: found for rule, found in wanted.items() if found}):
+    rules = {
+        subject: subject_rules for subject, subject_rules in received.rules.items() if subject_rules
+    }
+    if difference := _difference(
+        rules, {rule: subject_rules for rule, subject_rules in wanted.items() if subject_rules}
+    ):
         yield Violation("networks", f"{node.hostname} has {difference}")
-    for (network_id, kind, id), found in rules.items():
-        balances = [rule for rule in found if isinstance(rule, Balance)]
+    for (network_id, kind, id), subject_rules in rules.items():
+        balances = [rule for rule in subject_rules if isinstance(rule, Balance)]
         tasks = store.tasks_of_service(id) if kind == "service" else ()
         serving = sorted(
             [

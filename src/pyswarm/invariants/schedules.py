@@ -64,14 +64,14 @@ class ScheduledRuns:
 
     def overdue(self, store: Store, wall: float) -> list[str]:
         """Return the jobs whose last minute neither had a run nor was counted as missed."""
-        found = []
+        violations = []
         for service in store.services():
             status = service.job_status
             if LABEL not in service.spec.labels or status is None:
                 continue
             if int((wall - OVERDUE_S) // 60) > int(status.scheduled_until // 60):
-                found.append(f"{service.spec.name} is overdue")
-        return found
+                violations.append(f"{service.spec.name} is overdue")
+        return violations
 
 
 def check_overlaps(view: Reader, commit: Commit) -> Iterator[Violation]:

@@ -305,7 +305,7 @@ def check_rebuilt_reconcilers(
     Reconcilers((reconciler, rng.child(type(reconciler).__name__)) for reconciler in rebuilt).run(
         tx, now
     )
-    found = [
+    violations = [
         Violation(
             "twins", f"a rebuilt reconciler writes {change.kind} {change.id}: {change.because}"
         )
@@ -313,10 +313,10 @@ def check_rebuilt_reconcilers(
     ]
     for reconciler, at in zip(rebuilt, deadlines, strict=True):
         rebuilt_at = reconciler.wake_at()
-        if rebuilt_at is not None and (at is None or rebuilt_at < at) and not found:
+        if rebuilt_at is not None and (at is None or rebuilt_at < at) and not violations:
             name = type(reconciler).__name__
-            found.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
-    return found or _check_leaks(originals, rebuilt)
+            violations.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
+    return violations or _check_leaks(originals, rebuilt)
 
 
 def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:
@@ -332,23 +332,23 @@ def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]
 
 def unconverged_services(store: Store) -> list[str]:
     """Return what has not converged: updates in progress, and tasks that should run or stop."""
-    found = []
+    reasons = []
     for service in store.services():
         status = service.update_status
         live = _slot_holders(store, service)
         if status is not None and status.state.is_under_way and not waits_for_room(store, service):
-            found.append(f"{service.spec.name} is {status.state}")
+            reasons.append(f"{service.spec.name} is {status.state}")
         if isinstance(service.spec.mode, Replicated):
             lacking = service.spec.mode.replicas - len(live)
             if lacking:
-                found.append(f"{service.spec.name} lacks {lacking} tasks")
+                reasons.append(f"{service.spec.name} lacks {lacking} tasks")
         for task in live:
             if task.state is not TaskState.RUNNING and not is_unplaceable(task):
-                found.append(f"{task.name} is {task.state} ({task.err})")
+                reasons.append(f"{task.name} is {task.state} ({task.err})")
     for task in store.tasks():
         if task.desired_state > TaskState.COMPLETE and task.state <= TaskState.RUNNING:
-            found.append(f"{task.name} should stop and is {task.state}")
-    return found
+            reasons.append(f"{task.name} should stop and is {task.state}")
+    return reasons
 
 
 def waits_for_room(view: Reader, service: Service) -> bool:

@@ -22,8 +22,8 @@ _IPV4 = re.compile(r"\.".join([r"(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"]
 @lru_cache(maxsize=4096)  # an address is parsed when it is leased, checked and released
 def parse_address(text: str) -> tuple[int, int]:
     """Parse an address to (bits of its family, number). Raises ValueError."""
-    if found := _IPV4.fullmatch(text):  # several times as fast as ``IPv4Address``
-        a, b, c, d = found.groups()
+    if match := _IPV4.fullmatch(text):  # several times as fast as ``IPv4Address``
+        a, b, c, d = match.groups()
         return IPV4_BITS, int(a) << 24 | int(b) << 16 | int(c) << 8 | int(d)
     if ":" not in text:
         return IPV4_BITS, int(IPv4Address(text))

@@ -65,11 +65,11 @@ class PortAllocator:
         """
         serial = self._serial(protocol)
         if port == 0:
-            found = serial.take_next()
-            if found is None:
+            port_number = serial.take_next()
+            if port_number is None:
                 raise PortsExhausted(protocol, DYNAMIC_LOW, DYNAMIC_HIGH)
-            self._add(PortLease(protocol, found, holder, dynamic=True))
-            return found
+            self._add(PortLease(protocol, port_number, holder, dynamic=True))
+            return port_number
         if not 0 < port <= PORT_MAX:
             raise InvalidArgument(f"port {port} is not between 1 and {PORT_MAX}")
         if not serial.take(port):

@@ -58,16 +58,16 @@ class Ranges:
         at = bisect_right(self._highs, low)
         if at == len(self._lows):
             return None
-        found = max(self._lows[at], low)
-        return found if found < high else None
+        member = max(self._lows[at], low)
+        return member if member < high else None
 
     def highest(self, low: int, high: int) -> int | None:
         """Return the highest member in ``[low, high)``; None if there is none."""
         at = bisect_left(self._lows, high) - 1
         if at < 0:
             return None
-        found = min(self._highs[at], high) - 1
-        return found if found >= low else None
+        member = min(self._highs[at], high) - 1
+        return member if member >= low else None
 
     def __contains__(self, number: int) -> bool:
         at = bisect_right(self._highs, number)

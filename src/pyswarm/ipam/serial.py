@@ -54,15 +54,15 @@ class Serial:
 
     def take_next(self) -> int | None:
         """Allocate the next free number from the cursor on, wrapping; None if there is none."""
-        found = self._find(self._cursor, self.high)
-        if found is None:
-            found = self._find(self.low, self._cursor)
-            if found is None:
+        free_number = self._find(self._cursor, self.high)
+        if free_number is None:
+            free_number = self._find(self.low, self._cursor)
+            if free_number is None:
                 return None
-        self._set(found)
-        self._journal.note(self._untake_next, found, self._cursor)
-        self._set_cursor(found + 1)
-        return found
+        self._set(free_number)
+        self._journal.note(self._untake_next, free_number, self._cursor)
+        self._set_cursor(free_number + 1)
+        return free_number
 
     def take(self, number: int) -> bool:
         """Allocate this number, inside the window or not; False if it is allocated already."""
@@ -98,14 +98,14 @@ class Serial:
         """Return the lowest free number in ``[low, high)``, which lies in the window."""
         chunk, offset = divmod(low, CHUNK)
         free = ~self._taken.get(chunk, 0) >> offset  # infinitely many ones above the chunk
-        found = low + (free & -free).bit_length() - 1
-        if found >= (chunk + 1) * CHUNK:
+        free_number = low + (free & -free).bit_length() - 1
+        if free_number >= (chunk + 1) * CHUNK:
             later = self._open.lowest(chunk + 1, -(-high // CHUNK))
             if later is None:
                 return None
             free = ~self._taken.get(later, 0)
-            found = later * CHUNK + (free & -free).bit_length() - 1
-        return found if found < high else None
+            free_number = later * CHUNK + (free & -free).bit_length() - 1
+        return free_number if free_number < high else None
 
     def _set(self, number: int) -> None:
         chunk, offset = divmod(number, CHUNK)

@@ -35,10 +35,10 @@ class VxlanIds:
             InvalidArgument: the given id is leased, or has more than 24 bits.
         """
         if vxlan_id is None:
-            found = self._serial.take_next()
-            if found is None:
+            next_id = self._serial.take_next()
+            if next_id is None:
                 raise VxlanIdsExhausted
-            return found
+            return next_id
         if not 0 < vxlan_id <= VXLAN_ID_LAST:
             raise InvalidArgument(f"VXLAN id {vxlan_id} is not between 1 and {VXLAN_ID_LAST}")
         if not self._serial.take(vxlan_id):

@@ -48,10 +48,10 @@ def from_dict(cls: type[T], data: Mapping[str, object]) -> T:
     if not isinstance(data, Mapping):
         raise InvalidArgument(f"$ must be a mapping, not {data!r}", details={"field": "$"})
     fields = dict(data)
-    found = fields.pop("format", FORMAT)
-    if found != FORMAT:
+    stored_format = fields.pop("format", FORMAT)
+    if stored_format != FORMAT:
         raise InvalidArgument(
-            f"unknown format {found!r} of a {cls.__name__}",
+            f"unknown format {stored_format!r} of a {cls.__name__}",
             hint=f"this version of pyswarm reads format {FORMAT}",
         )
     if _own_format(cls) in fields:

@@ -46,10 +46,10 @@ def check_probe(check: Healthcheck) -> None:
 def parse_ready(text: object) -> Healthcheck:
     """Return the health check for ``tcp:PORT`` or ``http:PORT[/PATH]``. It notices at once when a
     task starts to listen, and gives it five minutes to do so."""
-    found = _READY.fullmatch(text.strip()) if isinstance(text, str) else None
-    if found is None:
+    match = _READY.fullmatch(text.strip()) if isinstance(text, str) else None
+    if match is None:
         raise InvalidArgument(f'ready must be "tcp:PORT" or "http:PORT/PATH", not {shown(text)}')
-    form, port, path = found[1].upper(), found[2], found[3]
+    form, port, path = match[1].upper(), match[2], match[3]
     test = (form, port, path or "/") if form == "HTTP" or path else (form, port)
     check = Healthcheck(test, interval=10.0, timeout=5.0, start_period=300.0, start_interval=0.1)
     check_probe(check)

@@ -110,8 +110,8 @@ def with_names(spec: TaskSpec, name_of: NameOf) -> TaskSpec:
 
     def change(reference: Reference) -> Reference:
         kind, id, name, _ = reference_parts(reference)
-        found: Reference = with_id_and_name(reference, id, name_of(kind, id) or name)
-        return found
+        named_reference: Reference = with_id_and_name(reference, id, name_of(kind, id) or name)
+        return named_reference
 
     return with_references(spec, change)
 

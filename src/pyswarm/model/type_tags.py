@@ -55,7 +55,7 @@ def _split(data: Any, positions: Iterator[int], tags: Tags) -> Any:
 
 def join_tags(plain: Any, tags: Tags) -> Any:
     """Undo :func:`split_tags`."""
-    by_position = {position: tag for tag, found in tags.items() for position in found}
+    by_position = {position: tag for tag, positions in tags.items() for position in positions}
     return _join(plain, count(), by_position) if tags else plain
 
 

@@ -69,15 +69,15 @@ def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer |
     ``kind`` is a DNS record type, such as ``A``."""
     wanted = name.rstrip(".").lower()
     if wanted.endswith(REVERSE):
-        found = _owner(names, asker, wanted)
+        result = _owner(names, asker, wanted)
     elif wanted.startswith("_"):
-        found = _port(names, asker, wanted)
+        result = _port(names, asker, wanted)
     else:
-        found = _host(names, asker, wanted)
-    if found is None or kind == "ANY":
-        return found
-    records = tuple([record for record in found.records if record.kind == kind])
-    return Answer(records, found.more if records else (), found.exists)
+        result = _host(names, asker, wanted)
+    if result is None or kind == "ANY":
+        return result
+    records = tuple([record for record in result.records if record.kind == kind])
+    return Answer(records, result.more if records else (), result.exists)
 
 
 def _host(names: Names, asker: Asker, name: str) -> Answer | None:
@@ -95,13 +95,13 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
 
 
 def _addresses(asker: Asker, name: str, holders: Iterable[NameOwner]) -> list[Record]:
-    found: dict[str, None] = {}
+    addresses: dict[str, None] = {}
     for owner in holders:
         for address in owner.addresses:
             local = loopback_of(owner.network.network, address) if asker.on_loopback else address
             if local:
-                found[local] = None
-    return [Record(name, "AAAA" if ":" in address else "A", address) for address in found]
+                addresses[local] = None
+    return [Record(name, "AAAA" if ":" in address else "A", address) for address in addresses]
 
 
 def _port(names: Names, asker: Asker, name: str) -> Answer | None:
@@ -109,8 +109,8 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     protocol, _, service = rest.partition(".")
     records: list[Record] = []
     additional: list[Record] = []
-    found = names.find(asker.networks, service.removeprefix(TASKS))
-    for holder in found:
+    owners = names.find(asker.networks, service.removeprefix(TASKS))
+    for holder in owners:
         if not isinstance(holder.member_or_service, NetworkService):
             continue
         for port_config in holder.member_or_service.ports:
@@ -119,7 +119,7 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
                 for target, at in _targets(holder, service):
                     records.append(Record(name, "SRV", target, port_config.target_port))
                     additional += _addresses(asker, target, [at])
-    return Answer(tuple(records), tuple(additional)) if found else None
+    return Answer(tuple(records), tuple(additional)) if owners else None
 
 
 def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
@@ -133,9 +133,9 @@ def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
 def _owner(names: Names, asker: Asker, name: str) -> Answer | None:
     """Return the name that holds an address. An unused address of the swarm's own networks does not
     exist: no other server could know it."""
-    found = names.find(asker.networks, name)
-    if found:
-        return Answer((Record(name, "PTR", found[0].name),))
+    owners = names.find(asker.networks, name)
+    if owners:
+        return Answer((Record(name, "PTR", owners[0].name),))
     address = address_of(name)
     views = [names.view.networks[id] for id in asker.networks if id in names.view.networks]
     subnets = [

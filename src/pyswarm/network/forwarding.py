@@ -63,10 +63,10 @@ def _forwards(frontend: Frontend, backends: Iterable[Backend]) -> Iterable[tuple
     for port in frontend.ports:
         if port.protocol is Protocol.SCTP:
             continue  # the routing mesh does not forward SCTP
-        found = [(backend, target_port(backend, port)) for backend in backends]
+        ports = [(backend, target_port(backend, port)) for backend in backends]
         targets = [
             Target(backend.task_id, backend.node_id, backend.addr, number)
-            for backend, number in found
+            for backend, number in ports
             if number
         ]
         yield (

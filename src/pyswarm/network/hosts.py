@@ -92,10 +92,10 @@ class HostsTable:
         return [address for task in owner.tasks for address in cache.get(task.id) or look_up(task)]
 
     def _visible(self, network: NetworkView, addresses: Iterable[str]) -> list[str]:
-        found = [address for address in addresses if ":" not in address]
+        ipv4 = [address for address in addresses if ":" not in address]
         if self._asker.on_loopback:
-            return [loopback_of(network.network, address) for address in found]
-        return found
+            return [loopback_of(network.network, address) for address in ipv4]
+        return ipv4
 
 
 def _lines(addresses: list[str], name: str) -> str:

@@ -27,17 +27,17 @@ def loopback_of(network: Network, address: str) -> str:
 
 @lru_cache(maxsize=4096)  # names, listeners and probes each need the addresses of all tasks
 def _loopback_of(network_id: str, cidrs: tuple[str, ...], address: str) -> str:
-    found = ip_address(address)
-    if found.version == 6:
+    parsed = ip_address(address)
+    if parsed.version == 6:
         return ""
     subnets = (_subnet(cidr, strict=False) for cidr in cidrs)
-    prefix = max((subnet.prefixlen for subnet in subnets if found in subnet), default=0)
+    prefix = max((subnet.prefixlen for subnet in subnets if parsed in subnet), default=0)
     own = (1 << min(32 - prefix, BITS)) - 1
     number = crc32(network_id.encode()) >> (32 - BITS)
-    return str(IPv4Address(FIRST + (number & ~own | int(found) & own)))
+    return str(IPv4Address(FIRST + (number & ~own | int(parsed) & own)))
 
 
 def is_of_network(address: str) -> bool:
     """Return whether ``address`` is in the range that :func:`loopback_of` uses."""
-    found = ip_address(address)
-    return found.version == 4 and int(found) >> BITS == FIRST >> BITS
+    parsed = ip_address(address)
+    return parsed.version == 4 and int(parsed) >> BITS == FIRST >> BITS

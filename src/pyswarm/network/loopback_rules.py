@@ -52,23 +52,27 @@ def _listeners(
     if view is None:
         return {}
     if kind == "service" and (service := view.services.get(id)) is not None and service.address:
-        found = _rules(view, service.address, service.name, view.tasks_of(id))
-        return found | _namespace_listeners(found, service.address, zone)
+        listeners = _rules(view, service.address, service.name, view.tasks_of(id))
+        return listeners | _namespace_listeners(listeners, service.address, zone)
     if kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
         is_here = member.node_id == node_id
         is_own = is_here and not zone  # the task listens there itself
-        found = _rules(view, member.addresses[0], member.name, [member], forwarded_only=is_own)
-        return found if is_here else found | _namespace_listeners(found, member.addresses[0], zone)
+        listeners = _rules(view, member.addresses[0], member.name, [member], forwarded_only=is_own)
+        return (
+            listeners
+            if is_here
+            else listeners | _namespace_listeners(listeners, member.addresses[0], zone)
+        )
     return {}
 
 
 def _namespace_listeners(
-    found: Mapping[LoopbackListener, Forward], address: str, zone: str
+    listeners: Mapping[LoopbackListener, Forward], address: str, zone: str
 ) -> dict[LoopbackListener, Forward]:
     """Return the same listeners for tasks with network namespaces."""
     return {
         LoopbackListener(address + zone, listener.port): rule
-        for listener, rule in found.items()
+        for listener, rule in listeners.items()
         if zone
     }
 

@@ -79,14 +79,14 @@ class Names:
         ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
         candidates = (self._owners_of(id, name) for id in networks)
-        found = next((subjects for subjects in candidates if subjects), ())
-        if not found:
+        matching = next((subjects for subjects in candidates if subjects), ())
+        if not matching:
             for id in networks:
                 network = self.view.networks.get(id)
                 end = f".{network.network.spec.name.lower()}" if network is not None else ""
                 if end and name.endswith(end):
-                    found = found or self._owners_of(id, name.removesuffix(end))
-        chosen = [subject for subject in found if subject[1] == "service"] or found
+                    matching = matching or self._owners_of(id, name.removesuffix(end))
+        chosen = [subject for subject in matching if subject[1] == "service"] or matching
         holders = [self._holder(subject) for subject in chosen]
         return [owner for owner in holders if owner is not None]
 

@@ -119,12 +119,12 @@ def overlay_rules(
 ) -> dict[Subject, tuple[Rule, ...]]:
     """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
     has an empty tuple. Without ``encrypts`` there are no rules for encrypted networks."""
-    found: dict[Subject, tuple[Rule, ...]] = {}
+    rules: dict[Subject, tuple[Rule, ...]] = {}
     for subject in view.subjects() if subjects is None else subjects:
         network = view.networks.get(subject[0])
         is_here = network is not None and (encrypts or not network.network.is_encrypted)
-        found[subject] = tuple(_rules(network, node_id, subject)) if network and is_here else ()
-    return found
+        rules[subject] = tuple(_rules(network, node_id, subject)) if network and is_here else ()
+    return rules
 
 
 def difference(
@@ -158,9 +158,9 @@ def difference(
 @lru_cache(4096)  # every change of a network needs the same ones again
 def mac_of(address: str) -> str:
     """Derive the hardware address from ``address``, so that nodes need not exchange it."""
-    found = ip_address(address)
-    number = int(found) if found.version == 4 else crc32(found.packed)
-    kind = 0x42 if found.version == 4 else 0x46
+    parsed = ip_address(address)
+    number = int(parsed) if parsed.version == 4 else crc32(parsed.packed)
+    kind = 0x42 if parsed.version == 4 else 0x46
     octets = (0x02, kind, *number.to_bytes(4, "big"))  # the first one: locally administered
     return ":".join(f"{octet:02x}" for octet in octets)
 
@@ -178,12 +178,12 @@ def vxlan_id(network: Network) -> int:
 
 def with_prefix(network: Network, address: str) -> str:
     """Return ``address`` with the prefix length of its subnet in this network."""
-    found = ip_address(address)
+    parsed = ip_address(address)
     for config in network.ipam:
         subnet = ip_network(config.subnet, strict=False)
-        if found in subnet:
+        if parsed in subnet:
             return f"{address}/{subnet.prefixlen}"
-    return f"{address}/{found.max_prefixlen}"
+    return f"{address}/{parsed.max_prefixlen}"
 
 
 def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
@@ -206,12 +206,12 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
         tasks = [task for task in view.tasks_of(id) if task.host]
         ready = view.reached([task for task in tasks if task.takes_traffic])
         serving = {task.id: None for task in ready}
-        found: dict[bool, list[str]] = {True: [], False: []}
+        by_family: dict[bool, list[str]] = {True: [], False: []}
         for task in tasks:
             of_family = [address for address in task.addresses if (":" in address) is is_v6]
-            found[task.id in serving] += of_family
+            by_family[task.id in serving] += of_family
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
-        yield Balance(network_id, service.address, tuple(found[True]), tuple(found[False]))
+        yield Balance(network_id, service.address, tuple(by_family[True]), tuple(by_family[False]))
 
 
 def _segment(view: NetworkView, own: NetworkMember) -> Iterable[Rule]:

@@ -130,9 +130,9 @@ class NetworksView:
             if update.network is not None:
                 self.networks[update.network_id] = NetworkView(update.network, lost=self._lost)
                 touched[update.network_id, "network", update.network_id] = None
-            found = self.networks.get(update.network_id)
-            if found is not None:
-                changed = found._learn(update)
+            view = self.networks.get(update.network_id)
+            if view is not None:
+                changed = view._learn(update)
                 touched.update({(update.network_id, kind, id): None for kind, id in changed})
         return tuple(touched)
 
@@ -147,6 +147,6 @@ class NetworksView:
         old = self.networks.get(network_id)
         if old is None:
             return []
-        found = [subject for subject in self.subjects() if subject[0] == network_id]
+        subjects = [subject for subject in self.subjects() if subject[0] == network_id]
         del self.networks[network_id]
-        return found
+        return subjects

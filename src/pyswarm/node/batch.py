@@ -81,6 +81,6 @@ def error_details(view: Reader, step: Step) -> dict[str, str]:
     )
     spec = getattr(step, "spec", None)
     if spec is None:
-        found = view.get(kind, getattr(step, "service_id", "") or getattr(step, "id", ""))
-        spec = found.spec if found is not None else None
+        obj = view.get(kind, getattr(step, "service_id", "") or getattr(step, "id", ""))
+        spec = obj.spec if obj is not None else None
     return {"kind": kind, "name": spec.name if spec is not None else ""}

@@ -49,7 +49,7 @@ class _Forwarded:
     deadline: float
 
 
-class Forwarder:
+class RequestForwarder:
     """Forwarded requests that the leader has not answered yet."""
 
     def __init__(self, out: Outbox, rng: Rng) -> None:

@@ -413,10 +413,10 @@ def _error_message(task: Task) -> str:
 
 def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
     """Return why the unfinished slots wait, each reason once."""
-    found: dict[str, None] = {}
+    reasons: dict[str, None] = {}
     for tasks in filter(None, slots):
         # A new task has no error yet, but the one before it may.
         failed = [task for task in tasks if task.err]
         last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
-        found[_error_message(last) or f"{last.name} is {last.state}"] = None
-    return tuple(found)[:5]
+        reasons[_error_message(last) or f"{last.name} is {last.state}"] = None
+    return tuple(reasons)[:5]

@@ -50,11 +50,11 @@ def _explain_with_notes(
 ) -> Explanation:
     """Explain a task, and note the results of its health checks and why the tasks before it
     failed."""
-    found = explainer.explain(task)
+    explanation = explainer.explain(task)
     own = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
     why = "" if task.state in FAILED else failures.get(slot_identity(task), "")
     notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
-    return attrs.evolve(found, note="; ".join(notes), lacks=_attachment_problem(view, task))
+    return attrs.evolve(explanation, note="; ".join(notes), lacks=_attachment_problem(view, task))
 
 
 def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:

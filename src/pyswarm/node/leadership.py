@@ -68,7 +68,7 @@ from pyswarm.node.plugins import scheduler_for
 from pyswarm.node.reconcilers import TurnReconciler, concerns_reconcilers
 from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
-from pyswarm.node.supervisor import Supervisor
+from pyswarm.node.supervisor import ReconcilerSupervisor
 from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal_error, kind_of, run_requests
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
@@ -144,7 +144,7 @@ class Leadership:
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
         self._membership_index: int | None = None
-        self._supervisor = Supervisor(
+        self._supervisor = ReconcilerSupervisor(
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
         self._managers = replica.configuration, manager_addresses(replica.configuration)
@@ -518,8 +518,8 @@ class Leadership:
         """Return the object that a request wrote, with the changes of its turn's reconcilers."""
         if value is None:
             return None
-        found = self._store.get(kind_of(value), value.id)
-        return found if found is not None and found.version == value.version else value
+        stored = self._store.get(kind_of(value), value.id)
+        return stored if stored is not None and stored.version == value.version else value
 
     # -- membership -------------------------------------------------------------------------
 

@@ -48,8 +48,8 @@ def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     if kind == "node":
         return list(reader.nodes_by_hostname(name))
     if kind in NAMED_KINDS:
-        found = reader.by_name(kind, name)
-        return [] if found is None else [found]
+        obj = reader.by_name(kind, name)
+        return [] if obj is None else [obj]
     return []
 
 

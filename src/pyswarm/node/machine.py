@@ -52,7 +52,7 @@ from pyswarm.model.session import (
     ToLeader,
 )
 from pyswarm.node import control
-from pyswarm.node.calls import Barrier, Done, Forwarder, HandOver, Leave
+from pyswarm.node.calls import Barrier, Done, HandOver, Leave, RequestForwarder
 from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
@@ -112,7 +112,7 @@ class NodeMachine:
         self._out = Outbox(config.identity.node_id)
         self._now = now
         self._wall_offset = 0.0
-        self._forwarder = Forwarder(self._out, self._rng.child("calls"))
+        self._forwarder = RequestForwarder(self._out, self._rng.child("calls"))
         self._managers = config.managers
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"

@@ -108,11 +108,11 @@ class RaftMembership:
         then tries the next. New voters come before removals."""
         members = {node_of_member(member).node_id: member for member in configuration.members}
         ready = tuple(caught_up)
-        found = False
+        has_changes = False
         for node_id in self._wanted:
             node = view.node(node_id)
             if node is not None and node_id not in members:
-                found = True
+                has_changes = True
                 yield AddMember(member_context(node_id, node.addr))
         for node_id, member in members.items():
             node = view.node(node_id)
@@ -121,18 +121,18 @@ class RaftMembership:
                 and node_id in self.replicas
                 and node.addr != node_of_member(member).addr
             ):
-                found = True
+                has_changes = True
                 yield UpdateMember(member.id, member_context(node_id, node.addr))
         for node_id, member in members.items():
             if not member.voter and node_id in self._wanted and not self._is_spare(view, member):
-                found = True
+                has_changes = True
                 if member.id in ready:
                     yield PromoteMember(member.id)
         for node_id, member in members.items():
             if node_id not in self._wanted:
-                found = True
+                has_changes = True
                 yield RemoveMember(member.id)
-        if not found:
+        if not has_changes:
             self._reconciled_configuration = configuration
 
     def _is_spare(self, view: Reader, member: Member) -> bool:

@@ -116,10 +116,10 @@ class ObjectCursor:
         """Return the objects as they were at ``version``, followed by the changes since."""
         watch = self._open(store, version)
         changes = [change for commit in _drain(watch) for change in commit.changes]
-        found = (
+        resources = (
             objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
         )
-        objects = {obj.id: obj for obj in found}
+        objects = {obj.id: obj for obj in resources}
         for change in filter(self._is_about_kind, reversed(changes)):
             if change.old is None:
                 objects.pop(change.id, None)

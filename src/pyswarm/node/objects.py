@@ -54,8 +54,8 @@ def object_name(resource: Resource) -> str:
 
 def find_object(view: Reader, kind: str, name: str) -> Resource | None:
     """Return the object of this kind with this name, ignoring the case of the name."""
-    found: Resource | None = view.by_name("resource", stored_name(kind, name))
-    return found if found is not None and found.spec.kind == kind else None
+    resource: Resource | None = view.by_name("resource", stored_name(kind, name))
+    return resource if resource is not None and resource.spec.kind == kind else None
 
 
 def objects_of(view: Reader, kind: str) -> list[Resource]:

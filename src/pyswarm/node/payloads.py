@@ -83,12 +83,12 @@ def update_config(tx: Transaction, request: UpdateConfig_, context: Context) -> 
 def _update(
     tx: Transaction, kind: Kind, id: str, request: UpdateSecret | UpdateConfig_
 ) -> Secret | Config:
-    found: Any = tx.need(kind, id)
-    spec = replace(found.spec, labels=request.labels)
-    changed = replace(found, spec=spec)
+    obj: Any = tx.need(kind, id)
+    spec = replace(obj.spec, labels=request.labels)
+    changed = replace(obj, spec=spec)
     because = Reason(f"update-{kind}", (spec.name,))
     if request.name and request.name != spec.name:
-        if found.version != request.version:
+        if obj.version != request.version:
             raise OutOfSequence("update out of sequence")
         return _swap_names(tx, kind, changed, request.name, because)
     written: Secret | Config = tx.update(changed, because, expect=request.version)
@@ -126,10 +126,10 @@ def remove_config(tx: Transaction, request: RemoveConfig, context: Context) -> N
 def _remove(tx: Transaction, kind: Kind, id: str) -> None:
     if not id:
         raise InvalidArgument(f"{kind} ID must be provided")
-    found = tx.get(kind, id)
-    if found is None:
+    obj = tx.get(kind, id)
+    if obj is None:
         raise NotFound(f"could not find {kind} {id}")
     users = [service.spec.name for service in tx.services_using(kind, id)]
     if users:
-        raise in_use_error(kind, found.spec.name, users)
-    tx.delete(kind, id, Reason(f"remove-{kind}", (found.spec.name,)))
+        raise in_use_error(kind, obj.spec.name, users)
+    tx.delete(kind, id, Reason(f"remove-{kind}", (obj.spec.name,)))

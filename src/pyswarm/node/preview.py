@@ -230,7 +230,7 @@ class Preview:
     def waiting(self, tasks: Iterable[Task]) -> list[Task]:
         """Return the unplaced tasks among ``tasks``, as pending tasks with their reason. This
         includes tasks that wait for an address or a port, which the scheduler has never seen."""
-        found = []
+        pending = []
         reasons: dict[str, str] = {}
         for task in filter(is_unplaced, tasks):
             if task.state is TaskState.NEW:
@@ -238,8 +238,8 @@ class Preview:
                     error = Allocator.rebuild(self.store, self._now).obstacle(self.store, task)
                     reasons[task.service_id] = error.message if error else "no address yet"
                 task = replace(task, state=TaskState.PENDING, err=reasons[task.service_id])
-            found.append(task)
-        return found
+            pending.append(task)
+        return pending
 
 
 def _next_state(task: Task) -> TaskState | None:

@@ -50,20 +50,20 @@ def predecessors(
     same_named = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
     silence = {follower.id: follower.heard_ticks_ago for follower in replica.status().followers}
     heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
-    found = []
+    replaced = []
     for member_id, addr, node in managers:
         if addr != newcomer.addr and not (newcomer.hostname and same_named == [node.id]):
             continue
         ticks = silence.get(member_id, 0)  # the leader is not among the followers
         if member_id not in replica.active_members():
-            found.append(node)
+            replaced.append(node)
         elif addr == newcomer.addr or ticks is None or ticks > heartbeat_ticks:
             raise Unavailable(
                 f"manager {node.id} ({node.hostname} at {addr}) has the same "
                 f"{'address' if addr == newcomer.addr else 'name'} and may still be running",
                 hint="stop that manager to replace it, or give this node its own address and name",
             )
-    return found
+    return replaced
 
 
 def unreachable_managers(view: Reader, request: Request, replica: Replica) -> list[str]:

@@ -83,10 +83,10 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
 
 
 def _service_id(reader: Reader, name: str) -> str:
-    found = reader.by_name("service", name)
-    if found is None:
+    service = reader.by_name("service", name)
+    if service is None:
         raise NotFound(f"service {name} not found")
-    return str(found.id)
+    return str(service.id)
 
 
 def update_service(tx: Transaction, request: UpdateService, context: Context) -> Service:
@@ -329,8 +329,8 @@ def _with_current_names(
 
     def name_of(kind: str, id: str) -> str:
         name = referenced[kind, id]
-        found = tx.get(kind, id) if any(((kind, id), name) in names for names in known) else None
-        return found.spec.name if found is not None else ""
+        obj = tx.get(kind, id) if any(((kind, id), name) in names for names in known) else None
+        return obj.spec.name if obj is not None else ""
 
     task = with_names(spec.task, name_of)
     return spec if task is spec.task else attrs.evolve(spec, task=task)

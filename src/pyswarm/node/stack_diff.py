@@ -119,24 +119,24 @@ def changes_of(
     ``is_own`` is explained in :func:`~pyswarm.node.whatif.what_if`."""
     if not steps:
         return ()
-    found = what_if(
+    prediction = what_if(
         store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
     )
     services = {
-        change.id: change.new for change in found.changes if isinstance(change.new, Service)
+        change.id: change.new for change in prediction.changes if isinstance(change.new, Service)
     }
     if admission.functions:
-        steps = tuple(_as_admitted(store, steps, found, services))
-    return tuple([_change(store, step, found, services) for step in steps])
+        steps = tuple(_as_admitted(store, steps, prediction, services))
+    return tuple([_change(store, step, prediction, services) for step in steps])
 
 
 def _as_admitted(
-    store: Reader, steps: Iterable[Step], found: WhatIf, services: dict[str, Service]
+    store: Reader, steps: Iterable[Step], prediction: WhatIf, services: dict[str, Service]
 ) -> Iterator[Step]:
     """Yield the steps with their specs as changed by admission. Steps that would change nothing are
     left out."""
     networks = {
-        change.id: change.new for change in found.changes if isinstance(change.new, Network)
+        change.id: change.new for change in prediction.changes if isinstance(change.new, Network)
     }
     for step in steps:
         if not isinstance(step, UpdateService):
@@ -148,7 +148,9 @@ def _as_admitted(
             yield attrs.evolve(step, spec=spec)
 
 
-def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Service]) -> StackChange:
+def _change(
+    store: Reader, step: Step, prediction: WhatIf, services: dict[str, Service]
+) -> StackChange:
     subject = error_details(store, step)
     kind, name = subject["kind"], subject["name"]
     action = type(step).__name__.removesuffix("_").lower().removesuffix(kind)
@@ -164,7 +166,7 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
         fields = differences(old.spec.labels, step.labels, "labels")
     if kind != "service":
         return StackChange(kind, name, action, tuple(fields))
-    stopped = [task for task in found.stopped if old is not None and task.service_id == old.id]
+    stopped = [task for task in prediction.stopped if old is not None and task.service_id == old.id]
     later: list[Task] = []
     if isinstance(step, RemoveService):
         stopped = [task for task in store.tasks_of_service(old.id) if is_wanted(task)]
@@ -181,23 +183,23 @@ def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Servic
         starts=tuple(
             [
                 assignment.node
-                for assignment in found.placement.assignments
+                for assignment in prediction.placement.assignments
                 if assignment.service == name
             ]
         ),
         stops=tuple([_node_name(store, task) for task in stopped]),
         later=tuple([_node_name(store, task) for task in later]),
-        waits=tuple([pending.reason for pending in found.unmet if pending.service == name]),
+        waits=tuple([pending.reason for pending in prediction.unmet if pending.service == name]),
     )
 
 
 def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
     """Leave out the label with the image's name in the file, if the image itself differs."""
-    found = list(fields)
-    is_new_image = any(difference.field == "image" for difference in found)
+    differences = list(fields)
+    is_new_image = any(difference.field == "image" for difference in differences)
     return [
         difference
-        for difference in found
+        for difference in differences
         if not (is_new_image and difference.field == f"labels {IMAGE}")
     ]
 

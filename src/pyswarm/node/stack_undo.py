@@ -156,14 +156,14 @@ def remaining_network_removals(view: Reader, request: Together) -> Together:
     tasks of the removed services still used them."""
     specs = [step.spec for step in request.back if isinstance(step, CreateService)]
     used = ids_in_use(view, ())
-    found = {
+    networks = {
         config.target: view.by_name("network", config.target)
         for s in specs
         for config in s.task.networks
     }
     steps = tuple(
         RemoveNetwork(network.id)
-        for network in found.values()
+        for network in networks.values()
         if network and stack_name(network) == request.stack and network.id not in used
     )
     return Together(steps, request.stack, (*inverse_steps(view, steps), *request.back))
@@ -216,9 +216,9 @@ def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
     used = ids_in_use(view, steps)
     for step in plan.steps:
         if isinstance(step, RemoveNetwork | RemoveSecret | RemoveConfig):
-            found = view.by_name(KINDS[step.__class__], step.id)
-            if found is not None and found.id not in used:
-                steps.append(attrs.evolve(step, id=found.id))
+            obj = view.by_name(KINDS[step.__class__], step.id)
+            if obj is not None and obj.id not in used:
+                steps.append(attrs.evolve(step, id=obj.id))
     return tuple(steps)
 
 

@@ -82,14 +82,14 @@ def stack_name(obj: Any) -> str:
 
 def deployed_stacks(view: Reader) -> list[DeployedStack]:
     """Return all stacks, sorted by name."""
-    found: dict[str, dict[str, list[Any]]] = {}
+    by_stack: dict[str, dict[str, list[Any]]] = {}
     for kind in ("service", "network", "secret", "config"):
         for obj in view.all(kind):
             if name := stack_name(obj):
-                found.setdefault(name, {}).setdefault(f"{kind}s", []).append(obj)
+                by_stack.setdefault(name, {}).setdefault(f"{kind}s", []).append(obj)
     return [
         DeployedStack(name, **{kinds: tuple(objects) for kinds, objects in parts.items()})
-        for name, parts in sorted(found.items())
+        for name, parts in sorted(by_stack.items())
     ]
 
 
@@ -121,8 +121,8 @@ def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str])
     others = {name.lower() for name in reserved_names} - {name.lower()}
     numbers = {}
     for obj in view.all(kind):
-        found, number = version_of(obj.spec.name)
-        is_later = found.lower() == base.lower() and number >= first
+        base_name, number = version_of(obj.spec.name)
+        is_later = base_name.lower() == base.lower() and number >= first
         if is_later and obj.spec.name.lower() not in others:
             numbers[number] = obj
     return [numbers[number] for number in sorted(numbers, reverse=True)]
@@ -334,8 +334,8 @@ def with_chosen_versions(
         kind, _, name, _ = reference_parts(reference)
         if (choice := chosen.get((kind, name))) is not None:
             name = choice.name
-        found = view.by_name(kind, name)
-        return with_id_and_name(reference, "" if found is None else found.id, name)
+        obj = view.by_name(kind, name)
+        return with_id_and_name(reference, "" if obj is None else obj.id, name)
 
     spec = with_networks(spec, partial(id_or_name, view))
     return attrs.evolve(spec, task=with_references(spec.task, change))
@@ -344,5 +344,5 @@ def with_chosen_versions(
 def id_or_name(view: Reader, network: str) -> str:
     """Return the id of the network with this name, or the name itself if there is no such network
     yet."""
-    found = view.by_name("network", network)
-    return found.id if found is not None else network
+    stored_network = view.by_name("network", network)
+    return stored_network.id if stored_network is not None else network

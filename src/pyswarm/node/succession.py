@@ -66,11 +66,11 @@ class Succession:
 
     def _candidates(self) -> list[tuple[int, Node]]:
         """Return the other reachable voters that report all recorded plug-ins."""
-        replica, found = self._replica, []
+        replica, candidates = self._replica, []
         active = replica.active_members()
         for member in replica.configuration.members:
             node = self._store.node(node_of_member(member).node_id)
             is_eligible = member.voter and member.id != replica.id and member.id in active
             if is_eligible and node and not missing_plugins(self._store, plugins_of(node)):
-                found.append((member.id, node))
-        return found
+                candidates.append((member.id, node))
+        return candidates

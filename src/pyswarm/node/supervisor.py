@@ -58,7 +58,7 @@ class DecidedTurn(NamedTuple):
     reconcilers: Reconcilers
 
 
-class Supervisor:
+class ReconcilerSupervisor:
     """Builds the reconcilers of one leadership, runs them, and replaces them after a failure."""
 
     def __init__(

@@ -65,7 +65,7 @@ class Work:
 
 
 @frozen
-class Answer:
+class WorkResult:
     work: Work
     value: Any
     error: SwarmError | None
@@ -76,17 +76,17 @@ class Turn:
     """A turn that has been decided and is waiting to be committed."""
 
     tx: Transaction
-    answers: list[Answer]
+    answers: list[WorkResult]
 
 
 def run_requests(
     store: Store, tx: Transaction, works: Sequence[Work]
-) -> Generator[None, None, list[Answer]]:
+) -> Generator[None, None, list[WorkResult]]:
     """Run ``works`` in order until the turn is full; return the answers of those that ran.
 
     Large requests pause occasionally; ``store`` must not change until the turn is decided.
     """
-    answers: list[Answer] = []
+    answers: list[WorkResult] = []
     acknowledged: dict[tuple[str, str], None] = {}  # the kind and id of what requests have written
     size = tx.size
     for work in works:
@@ -119,7 +119,7 @@ def reserve_for_reconcilers(tx: Transaction) -> None:
 
 def _run(
     tx: Transaction, work: Work, savepoint: Savepoint, size: int
-) -> Generator[None, None, Answer]:
+) -> Generator[None, None, WorkResult]:
     """Run one request, from a savepoint at which ``tx`` has ``size`` bytes. If it is refused, only
     its record is written."""
     value, error = None, None
@@ -137,12 +137,12 @@ def _run(
     except Exception as bug:
         # A bug in one request: nothing of it is written, not even its record; the others continue.
         tx.rollback(savepoint)
-        return Answer(work, None, internal_error(bug))
+        return WorkResult(work, None, internal_error(bug))
     finally:
         tx.caller = None
     if work.request_id:
         _record(tx, work, value, error)
-    return Answer(work, value, error)
+    return WorkResult(work, value, error)
 
 
 def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -> None:
@@ -157,27 +157,27 @@ def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -
     tx.create(record, _RECORDED)
 
 
-def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) -> Answer:
+def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) -> WorkResult:
     """Return the answer of the request's first execution. A later version of the object would let
     the caller's next update overwrite a change that the caller has never seen."""
     if record.error is not None:
-        return Answer(work, None, from_wire(record.error))
+        return WorkResult(work, None, from_wire(record.error))
     if not record.written:
-        return Answer(work, None, None)
+        return WorkResult(work, None, None)
     kind, id, version = record.written[0]
     current = tx.get(kind, id)
     if work.wants_current or (current is not None and current.version == version):
-        return Answer(work, current, None)
+        return WorkResult(work, current, None)
     first = store.replaced(kind, id, version) or store.get(kind, id)  # this turn may replace it
     if first is not None and first.version == version:
-        return Answer(work, first, None)
+        return WorkResult(work, first, None)
     error = Unavailable(
         f"the request was applied, but {kind} {id} has changed since, and its result is gone",
         hint="read the current state, and do not repeat the change",
         details={APPLIED_KEY: True},
         outcome="unknown",
     )
-    return Answer(work, None, error)
+    return WorkResult(work, None, error)
 
 
 def kind_of(value: Any) -> str:

@@ -59,12 +59,12 @@ def lasting_obstacles(
     by_reason: dict[str, Task] = {}
     for task in tasks:
         by_reason.setdefault(task.err, task)
-    found = tuple(explain_task(view, task, make_scheduler) for task in by_reason.values())
-    found = tuple(
+    explanations = tuple(explain_task(view, task, make_scheduler) for task in by_reason.values())
+    explanations = tuple(
         attrs.evolve(explanation, reason=explanation.reason or explanation.lacks)
-        for explanation in found
+        for explanation in explanations
     )
-    return found if all(explanation.reason for explanation in found) else ()
+    return explanations if all(explanation.reason for explanation in explanations) else ()
 
 
 def _has_stopping_task(view: Reader, service_id: str) -> bool:

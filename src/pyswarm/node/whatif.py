@@ -143,12 +143,14 @@ def hypotheses(
     names of nodes or constraints."""
     is_iterable = isinstance(change, Iterable) and not isinstance(change, str)
     given: Any = change if is_iterable else [change]  # a string is refused later
-    found: list[Any] = list(given)
+    all_changes: list[Any] = list(given)
     for kind, values in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
-        found += [kind(where=value) if _is_constraint(value) else kind(value) for value in values]
-    found += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
-    found += [Remove(service) for service in _as_sequence(remove)]
-    return tuple(found)
+        all_changes += [
+            kind(where=value) if _is_constraint(value) else kind(value) for value in values
+        ]
+    all_changes += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
+    all_changes += [Remove(service) for service in _as_sequence(remove)]
+    return tuple(all_changes)
 
 
 def _as_sequence(values: str | Sequence[str]) -> Sequence[str]:

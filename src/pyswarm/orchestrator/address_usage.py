@@ -117,18 +117,18 @@ class NetworkLeases:
             AddressesExhausted, AddressInUse, AddressOutOfRange: nothing was leased.
         """
         assert holder not in self._addresses, f"{holder} has an address of {self.id} already"
-        found: list[str] = []
+        addresses: list[str] = []
         try:
             for family, subnets in self._families.items():
                 names = [text for text in wanted if (":" in text) is family]
-                found.append(self._allocate_one(subnets, names))
+                addresses.append(self._allocate_one(subnets, names))
                 if first_only:
                     break
         except (AddressesExhausted, AddressInUse, InvalidArgument):
-            for address in found:
+            for address in addresses:
                 self._subnet_of(address).release(address)
             raise
-        self._record(holder, found)
+        self._record(holder, addresses)
         self._recent.set(holder, age, self._addresses[holder])
         return self._addresses[holder]
 

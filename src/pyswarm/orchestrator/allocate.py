@@ -498,9 +498,9 @@ class Allocator:
 
     def _take_dirty(self, kind: str, tx: Transaction) -> list[Any]:
         """Take the dirty objects of a kind that still exist."""
-        found = [obj for id in self._dirty[kind] if (obj := tx.get(kind, id)) is not None]
+        objects = [obj for id in self._dirty[kind] if (obj := tx.get(kind, id)) is not None]
         self._dirty[kind] = {}
-        return [obj for obj in found if not tx.is_set_aside(obj)] if tx.set_aside else found
+        return [obj for obj in objects if not tx.is_set_aside(obj)] if tx.set_aside else objects
 
     def _allocate_task(self, tx: Transaction, task: Task) -> None:
         """Give the task all its addresses and make it PENDING, or change nothing."""

@@ -134,18 +134,21 @@ def summarize(
     else:
         is_short = len(serving) + completed < wanted
 
-    relevant, found = tasks, None if is_completed else diagnose_tasks(tasks, service.spec_version)
-    if found is not None and now >= found.until:
+    relevant, diagnosis = (
+        tasks,
+        None if is_completed else diagnose_tasks(tasks, service.spec_version),
+    )
+    if diagnosis is not None and now >= diagnosis.until:
         relevant = _without_recovered(service, tasks, nodes) if is_short else ()
         has_cause = any(map(has_problem, relevant))
-        found = diagnose_tasks(relevant, service.spec_version) if has_cause else None
-    last = latest_task(filter(has_problem, relevant)) if found is not None else None
-    until = found.until if found is not None and now < found.until else 0.0
+        diagnosis = diagnose_tasks(relevant, service.spec_version) if has_cause else None
+    last = latest_task(filter(has_problem, relevant)) if diagnosis is not None else None
+    until = diagnosis.until if diagnosis is not None and now < diagnosis.until else 0.0
 
     obstacle = _stop_reason(service)
     if has_no_node and not obstacle:
         obstacle = "all of its nodes are down" if stranded else _no_node_reason(service, nodes)
-    if not obstacle and found is None:
+    if not obstacle and diagnosis is None:
         if len(serving) < len(reported):
             obstacle = "it has tasks on a node that is not ready"
         elif is_short and not (is_job(service) and service.after):
@@ -159,8 +162,8 @@ def summarize(
         completed=completed,
         is_completed=is_completed,
         is_scheduled=has_never_run(service),
-        problem=": ".join(filter(None, (describe_error(obstacle), str(found or "")))),
-        error=found.error if found is not None else obstacle,
+        problem=": ".join(filter(None, (describe_error(obstacle), str(diagnosis or "")))),
+        error=diagnosis.error if diagnosis is not None else obstacle,
         pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
         until=until,
     )

@@ -186,11 +186,11 @@ def occupants(tasks: Sequence[Task], service: Service) -> list[Task]:
 
     A single task that was shut down with its node, rather than ended by itself, does not count.
     """
-    found = updatable(tasks, service)
-    if len(found) == 1 and not is_wanted(found[0]):
-        stopped = not has_ended(found[0]) or found[0].state is TaskState.SHUTDOWN
-        return [] if stopped or found[0].state is TaskState.ORPHANED else found
-    return found
+    live = updatable(tasks, service)
+    if len(live) == 1 and not is_wanted(live[0]):
+        stopped = not has_ended(live[0]) or live[0].state is TaskState.SHUTDOWN
+        return [] if stopped or live[0].state is TaskState.ORPHANED else live
+    return live
 
 
 def _reconcile_node(
@@ -207,19 +207,19 @@ def _reconcile_node(
         return
     if node.spec.availability is not Availability.ACTIVE:
         return
-    found = occupants(tasks, service)
-    if found:
+    current = occupants(tasks, service)
+    if current:
         status = service.update_status
         if status is None or not status.state.has_ended:
             return
-        stale = [task for task in found if outdated(task, tx)]
+        stale = [task for task in current if outdated(task, tx)]
         if not stale:
             return
         reason = because("spec-outdated", node_id)
         for task in stale:
             if task.desired_state < TaskState.SHUTDOWN:
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
-        if len(stale) < len(found):
+        if len(stale) < len(current):
             return
     service = approved_service(service, tx)
     tx.create(new_task(tx, service, rng, node_id=node_id), because("node-joined", node_id))

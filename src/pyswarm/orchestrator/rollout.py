@@ -233,13 +233,13 @@ class Rollout:
                 )
             if is_wanted(task):
                 return SlotPhase.UNPLACED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
-        found = live_tasks(tasks, self.service, reader)
-        if len(found) > 1:  # a moving task and its successor count as one
-            ids = {task.id for task in found}
-            found = [task for task in found if task.takes_over not in ids]
-        if len(found) > 1 or (found and self.outdated(found[0], reader)):
+        live = live_tasks(tasks, self.service, reader)
+        if len(live) > 1:  # a moving task and its successor count as one
+            ids = {task.id for task in live}
+            live = [task for task in live if task.takes_over not in ids]
+        if len(live) > 1 or (live and self.outdated(live[0], reader)):
             # Until an update is approved, only its first slots may get the new spec.
-            is_unplaced_slot = not self._pause_after and all(map(is_unplaced, found))
+            is_unplaced_slot = not self._pause_after and all(map(is_unplaced, live))
             return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
         return SlotPhase.SETTLED, 0.0
 

@@ -80,7 +80,7 @@ class Schedules:
             for service in view.services():
                 self.note(service.id, service)
         self._seen = wall
-        found = []
+        due = []
         for service_id in self._due.pop_due(wall, CHECKS_PER_STEP_MAX):
             if view.swarm.format < SCHEDULES_FORMAT:
                 self._due.set(service_id, wall + UPGRADE_CHECK_S)
@@ -90,10 +90,10 @@ class Schedules:
             if job is None or next_at is None:
                 continue
             if next_at <= wall or is_from_wrong_clock(job, wall):
-                found.append(service_id)  # noted again when it is written
+                due.append(service_id)  # noted again when it is written
             else:
                 self._due.set(service_id, next_at)
-        return found
+        return due
 
 
 def is_from_wrong_clock(service: Service, wall: float) -> bool:

@@ -399,24 +399,24 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     """Start to bring one slot to the new spec."""
     service = rollout.service
     tasks = tx.tasks_of_slot(service.id, *key)
-    found = live_tasks(tasks, service, tx)
+    live = live_tasks(tasks, service, tx)
     up_to_date = [
         task
-        for task in found
+        for task in live
         if is_wanted(task) and not has_ended(task) and not rollout.outdated(task, tx)
     ]
     if up_to_date:
-        _keep_task(tx, rollout, key, found, up_to_date, now)
+        _keep_task(tx, rollout, key, live, up_to_date, now)
         return
     reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
     # An unplaced old task serves no traffic, and would compete with the new one for resources.
-    replaced = list(filter(is_unplaced, found)) if start_first else found
+    replaced = list(filter(is_unplaced, live)) if start_first else live
     waits_for = "" if start_first else predecessor(tasks, tx)
     stops_only_with_room = _stops_only_with_room(tx, service)
     if stops_only_with_room and not start_first:
         # The slot's member may be one that has not started yet, because an older one is stopping.
-        waits_for = predecessor(filter(is_wanted, found), tx) or waits_for
+        waits_for = predecessor(filter(is_wanted, live), tx) or waits_for
     new = new_task(
         tx,
         service,
@@ -427,7 +427,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         origin=TaskOrigin.UPDATED,
         start_after=now,
         replaces=waits_for,
-        succeeds=list(filter(is_wanted, found)),
+        succeeds=list(filter(is_wanted, live)),
         kept_room=resources_to_keep(tx, replaced),
     )
     tx.create(new, reason)
@@ -481,7 +481,7 @@ def _keep_task(
     tx: Transaction,
     rollout: Rollout,
     key: Key,
-    found: list[Task],
+    live: list[Task],
     up_to_date: list[Task],
     now: float,
 ) -> None:
@@ -490,7 +490,7 @@ def _keep_task(
     With start-first, an older task that runs continues until the kept one runs too.
     """
     keep = max(up_to_date, key=lambda task: (task.desired_state, task.state))
-    others = [task for task in found if task is not keep]
+    others = [task for task in live if task is not keep]
     waits = keep.desired_state is TaskState.READY
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
     kept = replace(

@@ -55,15 +55,15 @@ def load_initial_state(
     Raises what ``LogStorage.load`` raises, and ``FailedPrecondition`` if there is nothing to make a
     new group of.
     """
-    found = storage.load()
+    recovered = storage.load()
     unwritten = None
     if forced_at is not None:
-        found, unwritten = force_single_member(config.id, found, forced_at)
-    if found.is_empty:
-        return InitialState(new_replica(config, rng, founders, epoch), found.notes)
-    if found.snapshot is not None:
+        recovered, unwritten = force_single_member(config.id, recovered, forced_at)
+    if recovered.is_empty:
+        return InitialState(new_replica(config, rng, founders, epoch), recovered.notes)
+    if recovered.snapshot is not None:
         try:
-            for _ in restore_snapshot(machine, found.snapshot.chunks):
+            for _ in restore_snapshot(machine, recovered.snapshot.chunks):
                 pass  # nobody waits for this member yet
         except MachineFailed as failure:
             assert failure.__cause__ is not None
@@ -72,12 +72,12 @@ def load_initial_state(
     replica = Replica(
         config,
         rng,
-        hard_state=found.hard_state,
-        snapshot=found.snapshot,
-        entries=found.entries,
+        hard_state=recovered.hard_state,
+        snapshot=recovered.snapshot,
+        entries=recovered.entries,
         counts_starts=True,
     )
-    return InitialState(replica, found.notes, unwritten)
+    return InitialState(replica, recovered.notes, unwritten)
 
 
 def new_replica(

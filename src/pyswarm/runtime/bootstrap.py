@@ -63,7 +63,7 @@ from pyswarm.runtime.location import (
 )
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
-from pyswarm.runtime.recovery import RestartOptions, check_not_backup, make_new_cluster
+from pyswarm.runtime.recovery import ReopenOptions, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.filters import as_filter
@@ -251,7 +251,7 @@ def _checked_executor(settings: Settings) -> Executor:
 
 def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     """Return the executor's description of the node, with the name and labels from the settings."""
-    found = executor.describe()
+    description = executor.describe()
     own = {}
     if isinstance(settings.network, TlsNetwork):
         overlay_obstacle = obstacle(executor)
@@ -263,9 +263,9 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     if settings.plugins:
         own[PLUGINS_LABEL] = ",".join(settings.plugins)
     return attrs.evolve(
-        found,
-        hostname=settings.name or found.hostname,
-        engine_labels={**found.engine_labels, **settings.labels, **own},
+        description,
+        hostname=settings.name or description.hostname,
+        engine_labels={**description.engine_labels, **settings.labels, **own},
         data_path_addr=data_path_address(settings.data_path_addr or ""),
     )
 
@@ -515,7 +515,7 @@ async def ask_to_join(
 # -- restarting
 
 
-def reopen(settings: Settings, options: RestartOptions) -> Prepare:
+def reopen(settings: Settings, options: ReopenOptions) -> Prepare:
     """Restart the node of the state directory."""
     check_has_state(settings.state)
 
@@ -542,7 +542,7 @@ def reopen(settings: Settings, options: RestartOptions) -> Prepare:
 
 
 async def reopen_disk(
-    state_dir: StateDir | Storage | None, options: RestartOptions
+    state_dir: StateDir | Storage | None, options: ReopenOptions
 ) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large one takes seconds."""
     read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
@@ -560,7 +560,7 @@ def check_has_node(state_dir: StateDir, has_node: bool) -> None:
         )
 
 
-def reopen_or_found(settings: Settings, swarm: Swarm, options: RestartOptions) -> Prepare:
+def reopen_or_found(settings: Settings, swarm: Swarm, options: ReopenOptions) -> Prepare:
     """Restart the node of the state directory, or create a new swarm if it holds none."""
     check_has_state(settings.state)
 

@@ -143,9 +143,11 @@ def check_addresses(network: Network, listen: str | None, advertise: str | None)
                 "a listening address needs a network with sockets", hint="network=TlsNetwork()"
             )
         return
-    found = addresses.listen_address(listen)
+    listen_address = addresses.listen_address(listen)
     if advertise is not None:
-        addresses.advertise_address(advertise, attrs.evolve(found, port=found.port or 1))
+        addresses.advertise_address(
+            advertise, attrs.evolve(listen_address, port=listen_address.port or 1)
+        )
 
 
 def data_path_address(text: str) -> str:

@@ -104,22 +104,22 @@ class Disk:
         if record.member_id:
             if self._has_log_marker and not self.directory.has_log():
                 raise MissingFile("raft")
-            found = self._open_log().load()
+            recovered = self._open_log().load()
             # A Raft member that has written nothing yet has its epoch from the record.
-            state = HardState(epoch=record.epoch) if found.is_empty else found.hard_state
-            log = RecoveredLog(record.member_id, state, found.snapshot, found.entries)
-            self.notes += found.notes
+            state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
+            log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
+            self.notes += recovered.notes
         return RecoveredState(record, log, dict(self._load_tasks()))
 
     def _load_tasks(self) -> list[tuple[str, SavedTask]]:
-        found = []
+        tasks = []
         for name in self.directory.state.names(TASK_PREFIX):
             blob = self.directory.state.load(name)
             if blob is not None:
                 task, status = msgpack.unpackb(blob, strict_map_key=False)
                 saved = SavedTask(decode_trusted(Task, task), decode_trusted(TaskStatus, status))
-                found.append((name.removeprefix(TASK_PREFIX), saved))
-        return found
+                tasks.append((name.removeprefix(TASK_PREFIX), saved))
+        return tasks
 
     def belongs_to(self, identity: Identity) -> None:
         """Bind the log to its node and swarm."""

@@ -83,13 +83,13 @@ class PeerList:
         async def resolve(entry: HostPort) -> None:
             try:
                 with trio.fail_after(RESOLVE_S):
-                    found = await trio.socket.getaddrinfo(
+                    address_infos = await trio.socket.getaddrinfo(
                         entry.host, entry.port, family, socket.SOCK_STREAM
                     )
             except (OSError, trio.TooSlowError):
                 unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
             else:
-                named.extend(HostPort(str(addr[4][0]), entry.port) for addr in found)
+                named.extend(HostPort(str(addr[4][0]), entry.port) for addr in address_infos)
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:

@@ -28,20 +28,20 @@ from pyswarm.storage.errors import read_errors
 
 
 @attrs.frozen
-class RestartOptions:
+class ReopenOptions:
     """The options for restarting a node."""
 
     unlock_key: UnlockKey | None = None
     force_new_cluster: bool = False
 
 
-def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False) -> RestartOptions:
+def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False) -> ReopenOptions:
     """Validate and return the options. Raises ``InvalidUnlockKey``."""
     if isinstance(unlock_key, str):
         unlock_key = UnlockKey.parse(unlock_key)
     elif not isinstance(unlock_key, UnlockKey | None):
         raise InvalidArgument("the unlock key must be a string: SWMKEY-1-…")
-    return RestartOptions(unlock_key, force_new_cluster)
+    return ReopenOptions(unlock_key, force_new_cluster)
 
 
 def check_not_backup(state_dir: object) -> None:
@@ -83,6 +83,6 @@ async def make_new_cluster(disk: Disk, recovered: RecoveredState, addr: str) -> 
     )
     await written.wait()
     entries = (*log.entries, *forced.entries)
-    found = RecoveredLog(record.member_id, forced.hard_state, log.snapshot, entries)
+    forced_log = RecoveredLog(record.member_id, forced.hard_state, log.snapshot, entries)
     record = attrs.evolve(record, addr=addr, epoch=forced.hard_state.epoch, managers=())
-    return attrs.evolve(recovered, record=record, log=found)
+    return attrs.evolve(recovered, record=record, log=forced_log)

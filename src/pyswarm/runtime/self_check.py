@@ -38,11 +38,13 @@ class SelfCheck:
         lasting = [
             problem for problem, since in self._since.items() if now - since >= REPORT_AFTER_S
         ]
-        found = {
+        problems = {
             OUTAGE_LABEL: self._executor.outage if self._executor is not None else "",
             PROBLEM_LABEL: "; ".join(sorted(lasting)),
         }
-        return {name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in found.items() if text}
+        return {
+            name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in problems.items() if text
+        }
 
     def _problems(self) -> Iterator[str]:
         node = self._node

@@ -67,16 +67,16 @@ class UsageBroker(Broker):
         by_node: dict[str, list[str]] = {}
         for task in tasks:
             by_node.setdefault(task.node_id, []).append(task.id)
-        found: list[TaskUsage] = []
+        usages: list[TaskUsage] = []
 
         async def ask(node_id: str, ids: tuple[str, ...]) -> None:
-            found.extend(await self._ask(node_id, ids))
+            usages.extend(await self._ask(node_id, ids))
 
         with first_error():
             async with trio.open_nursery() as nursery:
                 for node_id, ids in by_node.items():
                     nursery.start_soon(ask, node_id, tuple(ids))
-        return sorted(found, key=lambda usage: usage.task_id)
+        return sorted(usages, key=lambda usage: usage.task_id)
 
     async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:
         if node_id == self._node.machine.node_id:
@@ -97,13 +97,13 @@ class UsageBroker(Broker):
         return pending.found
 
     async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
-        found = []
+        usages = []
         for task_id in ids:
             with suppress(SwarmError):  # it has ended
                 used = await self._node.bridge.executor.stats(task_id)
                 part = (used.cpu_seconds, used.memory_bytes, used.processes)
-                found.append(TaskUsage(task_id, *part))
-        return tuple(found)
+                usages.append(TaskUsage(task_id, *part))
+        return tuple(usages)
 
     def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:
         if isinstance(message, UsageRequest):

@@ -40,8 +40,8 @@ def check_existence(kind: Kind, references: Iterable[Reference], lookup: Lookup)
     missing: list[str] = []
     for reference in references:
         _, id, name, _ = reference_parts(reference)
-        found = lookup(kind, id)
-        if found is None or found.spec.name != name:
+        obj = lookup(kind, id)
+        if obj is None or obj.spec.name != name:
             missing.append(name)
     if missing:
         word = kind if len(missing) == 1 else f"{kind}s"

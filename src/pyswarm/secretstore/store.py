@@ -92,10 +92,10 @@ class SecretStore:
     def get(self, id_or_name: str) -> Secret:
         """Return the secret with this id or name, still sealed. Raises ``NotFound``."""
         id = self._id_by_name.get(id_or_name.lower(), id_or_name)
-        found = self._secrets.get(id)
-        if found is None:
+        secret = self._secrets.get(id)
+        if secret is None:
             raise not_found_error("secret", id_or_name)
-        return found
+        return secret
 
     def list(self) -> tuple[Secret, ...]:
         """Return all secrets, oldest first."""

@@ -38,7 +38,7 @@ EXTERNAL_FAILURE_RATE = 0.2  # an external authority takes up to this long, and 
 
 
 @attrs.frozen
-class Certificate:
+class SimulatedCertificate:
     """A simulated certificate. It chains to both ``roots``, which were the swarm's current and next
     root when it was signed. Dates are seconds since the epoch."""
 
@@ -53,7 +53,7 @@ class Certificate:
 SigningParameters = tuple[RootCAState, float, tuple[float, int]]
 """The root that a manager signs with, the lifetime in seconds, and the store's ``as_of``."""
 
-Answer = Callable[[Certificate | None], None]
+Answer = Callable[[SimulatedCertificate | None], None]
 """Called with the requested certificate, or with None if there is none."""
 
 
@@ -61,7 +61,7 @@ Answer = Callable[[Certificate | None], None]
 class HostCredentials:
     """A host's certificate and trusted roots, and the state of its renewer."""
 
-    certificate: Certificate
+    certificate: SimulatedCertificate
     trust: Trust
     renewal: Renewal
     life: int = 0
@@ -250,7 +250,7 @@ class Certificates:
         holder.request_number += 1
         number = holder.request_number
 
-        def received(certificate: Certificate | None) -> None:
+        def received(certificate: SimulatedCertificate | None) -> None:
             if holder.request_number != number or holder.life != host.life:
                 return
             holder.request_number += 1
@@ -266,7 +266,9 @@ class Certificates:
         self._request_signature(host, first, received)
 
     @staticmethod
-    def _may_adopt(host: SimulatedHost, holder: HostCredentials, certificate: Certificate) -> bool:
+    def _may_adopt(
+        host: SimulatedHost, holder: HostCredentials, certificate: SimulatedCertificate
+    ) -> bool:
         trusted = holder.trust.root, holder.trust.coming
         return host.machine is not None and not rejection_reason(
             host.machine, certificate.role, certificate.roots, trusted
@@ -280,7 +282,7 @@ class Certificates:
         if signer is None:
             return
 
-        def reply(certificate: Certificate | None) -> None:
+        def reply(certificate: SimulatedCertificate | None) -> None:
             self._deliver(signer, host, lambda: answer(certificate))
 
         def arrived() -> None:
@@ -315,9 +317,13 @@ class Certificates:
             delay = self._rng.uniform(0.0, EXTERNAL_MAX_S)
             self._world.at(delay, lambda: reply(None if fails else certificate))
 
-    def _issue(self, host: SimulatedHost, role: Role, known: SigningParameters) -> Certificate:
+    def _issue(
+        self, host: SimulatedHost, role: Role, known: SigningParameters
+    ) -> SimulatedCertificate:
         now, (root, expiry_s, as_of) = self._now(host), known
-        return Certificate(root.trusted, root.tls, role, now - BACKDATE_S, now + expiry_s, as_of)
+        return SimulatedCertificate(
+            root.trusted, root.tls, role, now - BACKDATE_S, now + expiry_s, as_of
+        )
 
     def _trust_each_other(self, one: SimulatedHost, other: SimulatedHost) -> bool:
         return self.believes(one, other) and self.believes(other, one)

@@ -12,7 +12,7 @@ from pyswarm.model import Task, TaskStatus
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Ready
-from pyswarm.sim.logdisk import DiskFaults as DiskFaults, LogDisk, Outcome as Outcome
+from pyswarm.sim.logdisk import DiskFaults as DiskFaults, LogDisk, WriteOutcome as WriteOutcome
 
 
 class SimulatedDisk(LogDisk):

@@ -36,7 +36,7 @@ class DiskFaults:
     """Chance that a crash leaves a part of the first write that it loses."""
 
 
-class Outcome(Enum):
+class WriteOutcome(Enum):
     """The outcome of a write."""
 
     SAFE = "safe"
@@ -68,21 +68,21 @@ class LogDisk:
         self._last_done = max(self._last_done + ANSWER_GAP_S, now + delay)
         return self._last_done
 
-    def done(self, ready: Ready) -> Outcome:
+    def done(self, ready: Ready) -> WriteOutcome:
         """End the oldest write in progress; return its outcome."""
         for place, dropped in enumerate(self._dropped):
             if dropped is ready:
                 del self._dropped[place]
-                return Outcome.DROPPED
+                return WriteOutcome.DROPPED
         assert self.pending[0] is ready, "writes are done in order"
         self.pending.popleft()
         if self._refused not in (None, ready.number):
-            return Outcome.FULL
+            return WriteOutcome.FULL
         self._refused = ready.number if self.is_full else None
         if self.is_full:
-            return Outcome.FULL
+            return WriteOutcome.FULL
         self._store(ready)
-        return Outcome.SAFE
+        return WriteOutcome.SAFE
 
     def crash(self) -> None:
         """Simulate a power loss. A prefix of the writes in progress survives."""

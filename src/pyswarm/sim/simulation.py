@@ -380,13 +380,13 @@ class Simulation:
         manager, store = leader.machine.manager, leader.machine.store
         assert manager.leadership is not None and manager.leadership.dispatcher is not None
         sessions = manager.leadership.dispatcher.session_ids()
-        found = []
+        reasons = []
         for host in self.world.hosts.values():
             if store.node(host.node_id) is None:
                 if host.node_id not in self.workload.removed and host.disk.record is not None:
-                    found.append(f"{host.name} is not a member")
+                    reasons.append(f"{host.name} is not a member")
             elif host.node_id not in sessions:
-                found.append(f"{host.name} has no session")
+                reasons.append(f"{host.name} has no session")
         has_vote = {
             node_of_member(member).node_id: member.voter
             for member in manager.replica.configuration.members
@@ -399,8 +399,8 @@ class Simulation:
                 has_vote.get(node.id, False) is not votes
                 or (node.role is Role.MANAGER) is not wanted
             ):
-                found.append(f"{node.hostname} should be a {node.spec.desired_role}")
-        return found
+                reasons.append(f"{node.hostname} should be a {node.spec.desired_role}")
+        return reasons
 
     def _describe_unconverged(self) -> str:
         leader = self.world.leader()

@@ -63,7 +63,7 @@ from pyswarm.node import (
 from pyswarm.node.config import TICK_S
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.record import RECORD, NodeRecord
-from pyswarm.sim.disk import DiskFaults, Outcome, SimulatedDisk
+from pyswarm.sim.disk import DiskFaults, SimulatedDisk, WriteOutcome
 from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm.sim.faults import Decisions
 from pyswarm.sim.network import NetworkFaults, SimulatedNetwork
@@ -548,8 +548,8 @@ class World:
             if host.life != life:
                 return
             outcome = host.disk.done(ready)
-            if outcome is not Outcome.DROPPED:
-                error = None if outcome is Outcome.SAFE else outcome.value
+            if outcome is not WriteOutcome.DROPPED:
+                error = None if outcome is WriteOutcome.SAFE else outcome.value
                 self._step(host, Persisted(ready.number, member_id, error))
 
         self.at(done_at - self.now, written)
@@ -559,7 +559,7 @@ class World:
 
         def saved() -> None:
             if host.life == life:
-                error = Outcome.FULL.value if host.disk.is_full else None
+                error = WriteOutcome.FULL.value if host.disk.is_full else None
                 self._step(host, SnapshotSaved(index, member_id, error))
 
         self.at(SNAPSHOT_SAVE_S, saved)

@@ -55,9 +55,9 @@ class SnapshotFiles:
         except FileNotFoundError:
             raise MissingFile(name) from None
         header = decode_header(data, SNAPSHOT, name)
-        found = Identity(header.cluster.decode(), header.member.decode())
-        if found != self.identity:
-            raise OtherNode(name, str(found), str(self.identity))
+        actual = Identity(header.cluster.decode(), header.member.decode())
+        if actual != self.identity:
+            raise OtherNode(name, str(actual), str(self.identity))
         scan = codec_of(self.ring, header, name).scan(data, name)
         if scan.torn:
             raise damaged(name, scan.end, scan.torn)
@@ -133,11 +133,11 @@ class SnapshotFiles:
 
     def before(self, index: int) -> list[tuple[int, int]]:
         """Return (index, term) of the snapshots before ``index``, in order."""
-        found = []
+        snapshots = []
         for name in self.files.list(self.directory):
             if _NAME.match(name) and not name.endswith(".tmp"):
-                found.append((int(name[:16], 16), int(name[17:33], 16)))
-        return [key for key in found if key[0] < index]
+                snapshots.append((int(name[:16], 16), int(name[17:33], 16)))
+        return [key for key in snapshots if key[0] < index]
 
     def remove_older(self, index: int, term: int) -> None:
         """Remove the snapshots before this one, and partial files that a crash left."""

@@ -205,9 +205,9 @@ class WriteAheadLog:
 
     def check_identity(self, name: str, cluster: str, member: str) -> None:
         """Raise ``OtherNode`` if the file ``name`` belongs to another node."""
-        found = Identity(cluster, member)
-        if found != self.identity:
-            raise OtherNode(name, str(found), str(self.identity))
+        actual = Identity(cluster, member)
+        if actual != self.identity:
+            raise OtherNode(name, str(actual), str(self.identity))
 
     def read_segment(self, name: str, sequence: int, is_last: bool) -> None:
         """Replay one segment."""

@@ -43,7 +43,7 @@ has_changes: Callable[[tuple[Any, Any]], Any] = itemgetter(1)
 """Selects the items of :data:`Overlays` that are not empty; most turns write few kinds."""
 
 
-class Entry(NamedTuple):
+class DecodedEntry(NamedTuple):
     """A decoded entry."""
 
     stamp: float
@@ -128,7 +128,7 @@ def _task_item(change: Change, writer: TaskWriter, reasons: _Reasons) -> list[An
 # -- reading
 
 
-def decode_entry(data: bytes, version: int, get: Get) -> Entry:
+def decode_entry(data: bytes, version: int, get: Get) -> DecodedEntry:
     """Decode the net changes of an entry; ``get`` reads the state before them.
 
     Raises:
@@ -182,7 +182,7 @@ class _EntryReader:
         if specs:
             self._tasks.add_specs(specs)
 
-    def read(self) -> Entry:
+    def read(self) -> DecodedEntry:
         for kind, items in self._groups:
             if kind not in KINDS:
                 raise InvalidArgument(f"unknown kind of object {kind!r}")
@@ -190,7 +190,7 @@ class _EntryReader:
             for item in items:
                 change = self._change(kind, item)
                 overlay[change.id] = change
-        return Entry(self._stamp, self._overlays)
+        return DecodedEntry(self._stamp, self._overlays)
 
     def _service(self, id: str) -> Any:
         change = self._overlays["service"].get(id) if "service" in self._overlays else None

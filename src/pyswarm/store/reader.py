@@ -33,10 +33,10 @@ class Reader:
 
     def need(self, kind: str, id: str) -> Any:
         """Return the object with this kind and id. Raises ``NotFound``."""
-        found = self.get(kind, id)
-        if found is None:
+        obj = self.get(kind, id)
+        if obj is None:
             raise NotFound(f"{kind} {id} not found")
-        return found
+        return obj
 
     def all(self, kind: str) -> Iterator[Any]:
         """Yield all objects of a kind, in order of creation."""
@@ -57,13 +57,13 @@ class Reader:
     def by_name(self, kind: str, name: str) -> Any:
         """Return the object with this name, ignoring case, or None; only for kinds with unique
         names."""
-        found = self.select(kind, "name", name.lower())
-        return found[0] if found else None
+        matches = self.select(kind, "name", name.lower())
+        return matches[0] if matches else None
 
     def name_of(self, kind: str, id: str) -> str:
         """Return the name of the object with this kind and id, or "" if there is none."""
-        found = self.get(kind, id)
-        return found.spec.name if found is not None else ""
+        obj = self.get(kind, id)
+        return obj.spec.name if obj is not None else ""
 
     def nodes_by_hostname(self, name: str) -> list[Node]:
         """Return the nodes with this host name, ignoring case. Host names are not unique."""

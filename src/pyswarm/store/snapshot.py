@@ -116,10 +116,10 @@ def _object_hash(kind: str, obj: Any, spec_digests: dict[int, bytes]) -> int:
 
 def _spec_digest(task: Task, known: dict[int, bytes]) -> bytes:
     """Return the hash of a task's spec, computed once for all tasks that share the object."""
-    found = known.get(id(task.spec))
-    if found is None:
-        found = known[id(task.spec)] = _hash(encode(task.spec))
-    return found
+    digest = known.get(id(task.spec))
+    if digest is None:
+        digest = known[id(task.spec)] = _hash(encode(task.spec))
+    return digest
 
 
 def _hash(body: Any) -> bytes:

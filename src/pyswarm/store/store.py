@@ -30,7 +30,7 @@ from pyswarm.store.snapshot import (
 from pyswarm.store.table import Table
 from pyswarm.store.task_codec import TaskReader, interned_service
 from pyswarm.store.transaction import TURN_CHANGES_MAX, Transaction
-from pyswarm.store.watch import HISTORY_CHANGES_MAX, History, Watch
+from pyswarm.store.watch import HISTORY_CHANGES_MAX, CommitHistory, Watch
 
 
 class Store(Reader):
@@ -43,7 +43,7 @@ class Store(Reader):
         self.version: int = 0
         self.stamp: float = 0.0
         self._tables = {kind: Table(kind) for kind in KINDS}
-        self._history = History(0, history_changes_max)
+        self._history = CommitHistory(0, history_changes_max)
         self._swarm: Swarm | None = None
         self.has_swarm: bool = False  # cached, because each step of a node reads it several times
         self.is_mirror: bool = False
@@ -163,7 +163,7 @@ class Store(Reader):
         """Finish a restored store; for :class:`SnapshotReader`."""
         self.version = version
         self.stamp = stamp
-        self._history = History(version, self._history.changes_max)
+        self._history = CommitHistory(version, self._history.changes_max)
 
     def _rows(self) -> dict[str, dict[str, Any]]:
         return {kind: table.rows for kind, table in self._tables.items()}
@@ -278,9 +278,11 @@ class SnapshotReader:
     def finish(self) -> Store:
         """Return the store. Raises :class:`~pyswarm.errors.InvalidArgument` if it is incomplete."""
         for kind, count in (self._counts or {"header": 1}).items():
-            found = self._store.count(kind) if self._counts else 0
-            if found != count:
-                raise InvalidArgument(f"truncated snapshot: {found} of {count} of kind {kind}")
+            actual_count = self._store.count(kind) if self._counts else 0
+            if actual_count != count:
+                raise InvalidArgument(
+                    f"truncated snapshot: {actual_count} of {count} of kind {kind}"
+                )
         self._store.restored(self._version, self._stamp)
         return self._store
 

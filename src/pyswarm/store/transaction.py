@@ -374,8 +374,8 @@ class Transaction(Reader):
 
     def all(self, kind: str) -> Iterator[Any]:
         rows, overlay = self._tables[kind].rows, self._overlays[kind]
-        found = self._merged(rows, overlay) if overlay else iter(rows.values())
-        return found if self.hides is None else filterfalse(self.hides, found)
+        objects = self._merged(rows, overlay) if overlay else iter(rows.values())
+        return objects if self.hides is None else filterfalse(self.hides, objects)
 
     def is_set_aside(self, obj: Any) -> bool:
         """Return whether reconcilers must not work on an object, or on the service of a task."""
@@ -420,14 +420,14 @@ class Transaction(Reader):
         table, overlay = self._tables[kind], self._overlays[kind]
         ids, rows = table.index(index).ids(key), table.rows
         if not overlay:
-            found = [rows[id] for id in ids] if ids else []
+            objects = [rows[id] for id in ids] if ids else []
         elif (moved := self._delta(kind, index).moves.get(key)) is None:
-            found = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
+            objects = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
         else:
-            found = self._select_with_delta(ids, moved, rows, overlay)
+            objects = self._select_with_delta(ids, moved, rows, overlay)
         if self.hides is None or kind != "task":
-            return found
-        return list(filterfalse(self.hides, found))
+            return objects
+        return list(filterfalse(self.hides, objects))
 
     @staticmethod
     def _select_with_delta(

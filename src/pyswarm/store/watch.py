@@ -29,7 +29,7 @@ WATCHES_MAX = 10_000
 duration."""
 
 
-class History:
+class CommitHistory:
     """The last commits, oldest first, and the watches on them."""
 
     def __init__(self, compacted: int, changes_max: int = HISTORY_CHANGES_MAX) -> None:
@@ -116,7 +116,7 @@ class Watch:
 
     def __init__(
         self,
-        history: History,
+        history: CommitHistory,
         *,
         after: int | None,
         version: int,

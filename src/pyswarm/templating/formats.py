@@ -25,10 +25,10 @@ def sprintf(form: str, values: Sequence[object]) -> str:
     """Format ``values`` by ``form``. Raises :class:`Failure` if the output is too long."""
     parts: list[str] = []
     taken = end = size = 0
-    for found in _DIRECTIVE.finditer(form):
-        parts.append(form[end : found.start()])
-        end = found.end()
-        text, taken = _one(found, values, taken)
+    for match in _DIRECTIVE.finditer(form):
+        parts.append(form[end : match.start()])
+        end = match.end()
+        text, taken = _one(match, values, taken)
         parts.append(text)
         size += len(text)
         if size > OUTPUT_MAX:
@@ -42,16 +42,16 @@ def sprintf(form: str, values: Sequence[object]) -> str:
     return "".join(parts)
 
 
-def _one(found: re.Match[str], values: Sequence[object], taken: int) -> tuple[str, int]:
+def _one(match: re.Match[str], values: Sequence[object], taken: int) -> tuple[str, int]:
     """Format one directive; returns the text and the number of values used so far."""
-    flags, width, precision, verb = found.groups()
+    flags, width, precision, verb = match.groups()
     if verb is None:
         return "%!(NOVERB)", taken
     if verb == "%":
         return "%", taken
     problem = ""
     numbers: list[int | None] = []
-    dotted = "." in found.group()[len(flags) :].split(verb)[0]
+    dotted = "." in match.group()[len(flags) :].split(verb)[0]
     for text, bad in ((width, "WIDTH"), (precision, "PREC")):
         number = None
         if text == "*":

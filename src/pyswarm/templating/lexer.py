@@ -177,16 +177,16 @@ class Lexer:
     def _dotted(self, position: int) -> Token:
         if self.text[position + 1 : position + 2].isdigit():
             return self._number(position)
-        found = _WORD.match(self.text, position + 1)
-        if found is None:
+        match = _WORD.match(self.text, position + 1)
+        if match is None:
             self._must_end(position + 1)
             return Token("dot", ".", position)
-        self._must_end(found.end())
-        return Token("field", self.text[position : found.end()], position)
+        self._must_end(match.end())
+        return Token("field", self.text[position : match.end()], position)
 
     def _word(self, kind: str, position: int, start: int) -> Token:
-        found = _WORD.match(self.text, start)
-        end = found.end() if found else start
+        match = _WORD.match(self.text, start)
+        end = match.end() if match else start
         self._must_end(end)
         word = self.text[position:end]
         if kind == "identifier":
@@ -202,17 +202,17 @@ class Lexer:
             raise self.error(f"bad character {unicode_name(following)}", end)
 
     def _number(self, position: int) -> Token:
-        found = _NUMBER.match(self.text, position)
-        if found is None:
+        match = _NUMBER.match(self.text, position)
+        if match is None:
             shown = go_quote(self.text[position : position + 2].rstrip(SPACES + "}"))
             raise self.error(f"bad number syntax: {shown}", position)
-        return Token("number", found.group(), position)
+        return Token("number", match.group(), position)
 
     def _matched(self, kind: str, pattern: re.Pattern[str], position: int, problem: str) -> Token:
-        found = pattern.match(self.text, position)
-        if found is None:
+        match = pattern.match(self.text, position)
+        if match is None:
             raise self.error(problem, position)
-        return Token(kind, found.group(), position)
+        return Token(kind, match.group(), position)
 
 
 def unicode_name(character: str) -> str:

@@ -142,9 +142,9 @@ class Parser:
         if word.kind != "close":
             raise self._unexpected(word, "else")
         self._scopes.append({})
-        found = self._list()
+        tree = self._list()
         self._scopes.pop()
-        return found
+        return tree
 
     # -- expressions
 

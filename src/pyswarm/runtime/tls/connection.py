@@ -44,11 +44,11 @@ CONNECTION_ERRORS: tuple[type[Exception], type[Exception], type[Exception]] = (
 )
 
 
-class Refused(Exception):
+class PeerRefused(Exception):
     """Raised if a peer is refused, for its certificate or for a message that it may not send."""
 
 
-class Connection:
+class PeerConnection:
     """An open connection; ``identity`` comes from the peer's certificate, if it has one."""
 
     def __init__(self, channel: Channel, *, dialed: bool) -> None:
@@ -82,7 +82,7 @@ class Connection:
     # -- handshake
 
     async def handshake(self, hello: Hello, *, now: float) -> None:
-        """Run the handshake. Raises ``Refused`` and :data:`CONNECTION_ERRORS`."""
+        """Run the handshake. Raises ``PeerRefused`` and :data:`CONNECTION_ERRORS`."""
         with trio.move_on_after(HANDSHAKE_S):
             await self.channel.handshake()
             self._read_certificate(now)
@@ -92,7 +92,7 @@ class Connection:
             await self._write_waiting()
             self.hello = await self._first_message()
             return
-        raise Refused("the handshake took too long")
+        raise PeerRefused("the handshake took too long")
 
     def _read_certificate(self, now: float) -> None:
         der, tls = self.channel.peer_certificate, self.channel.tls
@@ -101,16 +101,16 @@ class Connection:
         self.leaf = der
         self.identity, self.valid_until = peer_of(der)
         if now > self.valid_until:
-            raise Refused("the certificate has expired")
+            raise PeerRefused("the certificate has expired")
         self._reader.limit = wire.MESSAGE_BYTES_MAX
 
     async def _first_message(self) -> Hello:
         while not self._early_messages:
             self._early_messages += self._reader.feed(await self._receive())
-        _, found = wire.decode(self._early_messages.pop(0), wire.ANONYMOUS_BYTES_MAX)
-        if not isinstance(found, Hello):
-            raise Refused("the first message is not a hello")
-        return found
+        _, message = wire.decode(self._early_messages.pop(0), wire.ANONYMOUS_BYTES_MAX)
+        if not isinstance(message, Hello):
+            raise PeerRefused("the first message is not a hello")
+        return message
 
     async def _receive(self) -> bytes:
         data = await self.channel.receive()
@@ -172,12 +172,12 @@ class Connection:
     # -- lifecycle
 
     async def run(
-        self, on_message: Callable[[Connection, bytes], None], wall: Callable[[], float]
+        self, on_message: Callable[[PeerConnection, bytes], None], wall: Callable[[], float]
     ) -> None:
         """Run until either side ends the connection. Raises no errors.
 
-        ``on_message`` receives every message; it raises ``Refused`` or ``InvalidArgument`` to end
-        the connection.
+        ``on_message`` receives every message; it raises ``PeerRefused`` or ``InvalidArgument`` to
+        end the connection.
         """
         with self._scope:
             async with trio.open_nursery() as nursery:
@@ -189,11 +189,11 @@ class Connection:
     async def _until_broken(self, task: Any, on_message: Any) -> None:
         try:
             await task(on_message)
-        except (*CONNECTION_ERRORS, Refused, InvalidArgument):
+        except (*CONNECTION_ERRORS, PeerRefused, InvalidArgument):
             pass
         self._scope.cancel()
 
-    async def _read(self, on_message: Callable[[Connection, bytes], None]) -> None:
+    async def _read(self, on_message: Callable[[PeerConnection, bytes], None]) -> None:
         early, self._early_messages = self._early_messages, []
         for message in early:
             on_message(self, message)

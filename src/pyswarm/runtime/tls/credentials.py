@@ -125,16 +125,16 @@ class Credentials:
         expired root raises ``FailedPrecondition``, because it can sign no replacement.
         """
         certificate = self.certificate
-        found = certificate.identity
+        actual = certificate.identity
         if not key_matches_certificate(self.key_pem, self.chain_pem):
             raise ForeignCertificate("the node's key is not the key of its certificate")
-        if found.swarm_id != identity.swarm_id:
+        if actual.swarm_id != identity.swarm_id:
             raise ForeignCertificate(
-                f"the certificate is of swarm {found.swarm_id}, the node of {identity.swarm_id}"
+                f"the certificate is of swarm {actual.swarm_id}, the node of {identity.swarm_id}"
             )
-        if found.node_id != identity.node_id:
+        if actual.node_id != identity.node_id:
             raise ForeignCertificate(
-                f"the certificate is that of node {found.node_id}, this is {identity.node_id}"
+                f"the certificate is that of node {actual.node_id}, this is {identity.node_id}"
             )
         bundle = self.root_pem + self.coming_pem
         try:

@@ -37,7 +37,7 @@ from pyswarm.node.join import REMOVED_CODE
 from pyswarm.node.messages import RaftPacket
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, Connection, Refused
+from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, PeerConnection, PeerRefused
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.exchange import (
     FormChallenge,
@@ -71,7 +71,7 @@ MEMBERS_MAX = 4096
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
 ANONYMOUS = "stranger:"
 
-CONNECT_ERRORS = (*CONNECTION_ERRORS, Refused, InvalidArgument, ValueError)
+CONNECT_ERRORS = (*CONNECTION_ERRORS, PeerRefused, InvalidArgument, ValueError)
 """The errors of a failed connection attempt. ``ValueError`` is among them because a peer may claim
 an address that is not a valid host name."""
 
@@ -82,7 +82,7 @@ side (``CERTIFICATE_VERIFY_FAILED``) or the peer, by an alert."""
 REMOVED = "Permission denied: node {} was removed from swarm"
 
 
-OnFormation = Callable[[Connection, FormOpen | FormQuestion, trio.Nursery], None]
+OnFormation = Callable[[PeerConnection, FormOpen | FormQuestion, trio.Nursery], None]
 
 
 class PeerLink:
@@ -94,7 +94,7 @@ class PeerLink:
         self.node_id: str = node_id
         self.addr: str = addr
         self.queue: SendQueue = SendQueue()
-        self.connection: Connection | None = None
+        self.connection: PeerConnection | None = None
         self.dialing: bool = False
         self.failures: int = 0
         self.retry_at: float = 0.0
@@ -124,18 +124,18 @@ class TlsEndpoint:
         node that opened it; it takes over the connection."""
         self.on_formation: OnFormation | None = None
         """Answers the peers of a node that ``Cluster.form`` started."""
-        self.on_client: Callable[[Connection], Awaitable[None]] | None = None
+        self.on_client: Callable[[PeerConnection], Awaitable[None]] | None = None
         """Authenticates a client of ``pyswarm://`` and takes over its connection, or raises
-        ``Refused``. Until it returns, the connection counts as a handshake."""
+        ``PeerRefused``. Until it returns, the connection counts as a handshake."""
         self._listener = listener
         self._addr = addr
         self._receive = receive
         self._on_broken: OnBroken = lambda broken: None
         self._by_node: dict[str, PeerLink] = {}
         self._by_addr: dict[str, PeerLink] = {}
-        self._anonymous_peers: dict[str, Connection] = {}
-        self._handshakes: dict[Connection, trio.CancelScope] = {}
-        self._members: dict[Connection, None] = {}
+        self._anonymous_peers: dict[str, PeerConnection] = {}
+        self._handshakes: dict[PeerConnection, trio.CancelScope] = {}
+        self._members: dict[PeerConnection, None] = {}
         self._next_anonymous = 0
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._nursery: trio.Nursery | None = None
@@ -182,7 +182,7 @@ class TlsEndpoint:
             if identity_changed or (roots_changed and not credentials.has_signed(connection.leaf)):
                 self._replace(connection)
 
-    def _replace(self, connection: Connection) -> None:
+    def _replace(self, connection: PeerConnection) -> None:
         """Move waiting and future messages of this connection to a new one."""
         for link in self._by_node.values():
             if link.connection is connection:
@@ -296,7 +296,7 @@ class TlsEndpoint:
             connection = await self._connect(link.addr)
             assert connection.identity is not None
             if link.node_id and connection.identity.node_id != link.node_id:
-                raise Refused("another node answers there")
+                raise PeerRefused("another node answers there")
         except CONNECT_ERRORS as problem:
             if connection is not None:
                 connection.close()
@@ -314,7 +314,7 @@ class TlsEndpoint:
         if link.connection is None:
             link.queue = SendQueue()
             self._on_broken(describe_failure(link.addr, problem))
-        if isinstance(problem, (Refused, InvalidArgument)):
+        if isinstance(problem, (PeerRefused, InvalidArgument)):
             self._refuse("dial", addr=link.addr, error=str(problem))
 
     async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
@@ -331,12 +331,12 @@ class TlsEndpoint:
         connection.close()
         return None
 
-    async def _connect(self, addr: str, context: ssl.SSLContext | None = None) -> Connection:
+    async def _connect(self, addr: str, context: ssl.SSLContext | None = None) -> PeerConnection:
         address = split(addr)
         with trio.move_on_after(CONNECT_S):
             tcp = await trio.open_tcp_stream(address.host, address.port)
             _set_socket_options(tcp)
-            connection = Connection(Channel(tcp, context or self._client), dialed=True)
+            connection = PeerConnection(Channel(tcp, context or self._client), dialed=True)
             try:
                 hello = Hello(self._addr, self.identity.node_id)
                 await connection.handshake(hello, now=time.time())
@@ -347,16 +347,18 @@ class TlsEndpoint:
             return connection
         raise trio.BrokenResourceError("the connection timed out")
 
-    def _check_peer(self, connection: Connection) -> None:
+    def _check_peer(self, connection: PeerConnection) -> None:
         peer = connection.identity
         if peer is None or peer.swarm_id != self.identity.swarm_id:
-            raise Refused("remote certificate not part of organization: " + self.identity.swarm_id)
+            raise PeerRefused(
+                "remote certificate not part of organization: " + self.identity.swarm_id
+            )
         if peer.node_id == self.identity.node_id:
-            raise Refused("this is the node itself")
+            raise PeerRefused("this is the node itself")
 
     # -- connections
 
-    def _adopt(self, connection: Connection, link: PeerLink | None = None) -> PeerLink:
+    def _adopt(self, connection: PeerConnection, link: PeerLink | None = None) -> PeerLink:
         """Assign a connection to the link of the node in its certificate, and return that link."""
         assert connection.identity is not None
         node_id = connection.identity.node_id
@@ -389,7 +391,7 @@ class TlsEndpoint:
             previous.retire()
         return known
 
-    def _replaces(self, connection: Connection, previous: Connection) -> bool:
+    def _replaces(self, connection: PeerConnection, previous: PeerConnection) -> bool:
         """Return whether a connection replaces the current one.
 
         If both sides opened one at once, that of the smaller node id stays. If the same side opened
@@ -405,7 +407,7 @@ class TlsEndpoint:
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
         return connection.dialed is ours_is_smaller
 
-    async def _run_connection(self, link: PeerLink | None, connection: Connection) -> None:
+    async def _run_connection(self, link: PeerLink | None, connection: PeerConnection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
         try:
@@ -428,7 +430,7 @@ class TlsEndpoint:
         """Serve an incoming connection, of a member, a client or a node that wants to join."""
         _set_socket_options(tcp)
         try:
-            connection = Connection(Channel(tcp, self._server, server=True), dialed=False)
+            connection = PeerConnection(Channel(tcp, self._server, server=True), dialed=False)
         except OSError as problem:  # this process may have run out of file descriptors
             self._refuse("handshake", error=str(problem))
             tcp.socket.close()
@@ -447,7 +449,7 @@ class TlsEndpoint:
                 )
                 if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
                     if self.on_client is None:
-                        raise Refused("this node serves no clients")
+                        raise PeerRefused("this node serves no clients")
                     await self.on_client(connection)
                 is_established = True
         except CONNECT_ERRORS as problem:
@@ -459,7 +461,7 @@ class TlsEndpoint:
         if is_established and not is_client:
             await self._serve_peer(connection)
 
-    async def _serve_peer(self, connection: Connection) -> None:
+    async def _serve_peer(self, connection: PeerConnection) -> None:
         if connection.identity is None:
             await self._serve_anonymous(connection)
             return
@@ -467,19 +469,19 @@ class TlsEndpoint:
             self._check_peer(connection)
             if connection.channel.protocol:
                 if self.is_revoked(connection.identity.node_id):
-                    raise Refused(REMOVED.format(connection.identity.node_id))
+                    raise PeerRefused(REMOVED.format(connection.identity.node_id))
                 self.on_tunnel(connection.channel, connection.identity.node_id)
                 return
             self._check_claimed_address(connection)
             if len(self._members) >= MEMBERS_MAX:
-                raise Refused("too many connections")
-        except Refused as problem:
+                raise PeerRefused("too many connections")
+        except PeerRefused as problem:
             self._refuse("peer", error=str(problem))
             connection.close()
             return
         await self._run_connection(self._adopt(connection), connection)
 
-    def _check_claimed_address(self, connection: Connection) -> None:
+    def _check_claimed_address(self, connection: PeerConnection) -> None:
         """Refuse a worker that claims a manager's address.
 
         It could end that manager's sessions by closing its connection.
@@ -495,9 +497,9 @@ class TlsEndpoint:
                 other.addr = ""
                 other.cancel()
             elif other.identity.is_manager and not peer.is_manager:
-                raise Refused("it claims a manager's address")
+                raise PeerRefused("it claims a manager's address")
 
-    async def _serve_anonymous(self, connection: Connection) -> None:
+    async def _serve_anonymous(self, connection: PeerConnection) -> None:
         if len(self._anonymous_peers) >= ANONYMOUS_PEERS_MAX:
             self._refuse("crowd")
             self._anonymous_peers.pop(next(iter(self._anonymous_peers))).cancel()
@@ -512,7 +514,7 @@ class TlsEndpoint:
 
     # -- messages
 
-    def _on_message(self, connection: Connection, data: bytes) -> None:
+    def _on_message(self, connection: PeerConnection, data: bytes) -> None:
         peer = connection.identity
         try:
             kind, content = wire.open_envelope(data)
@@ -539,17 +541,17 @@ class TlsEndpoint:
         elif self.on_formation is None or not connection.own_chain:
             connection.put(FormChallenge(is_member=True))
         elif self._nursery is None:  # a forming replica closes its endpoint before its node starts
-            raise Refused("this endpoint is closing")
+            raise PeerRefused("this endpoint is closing")
         else:
             self.on_formation(connection, message, self._nursery)
 
-    def _may_send(self, connection: Connection, kind: wire.Kind, content: Any) -> bool:
+    def _may_send(self, connection: PeerConnection, kind: wire.Kind, content: Any) -> bool:
         """Return whether this peer may send this kind of message."""
         peer = connection.identity
         if peer is None:
             if kind.sender is not wire.Sender.ANYONE:
                 self._refuse("no certificate", kind=kind.cls.__name__)
-                raise Refused("unauthorized peer role: none")
+                raise PeerRefused("unauthorized peer role: none")
             return True
         if self.is_revoked(peer.node_id):
             self._refuse("removed", node=peer.node_id, kind=kind.cls.__name__)

@@ -31,7 +31,7 @@ from pyswarm.ioutil.shared_secret import (
     unverified_context,
 )
 from pyswarm.node.formation import NoAnswer, PeerState
-from pyswarm.runtime.tls.connection import Connection, Refused
+from pyswarm.runtime.tls.connection import PeerConnection, PeerRefused
 from pyswarm.runtime.tls.exchange import FormAnswer, FormChallenge, FormOpen, FormQuestion
 from pyswarm.runtime.tls.joining import connect_to_manager
 
@@ -42,7 +42,7 @@ def new_secret() -> str:
 
 
 @attrs.frozen
-class Admission:
+class PromotionRequest:
     """A joined replica's request that the leader give it its role."""
 
     node_id: str
@@ -57,7 +57,11 @@ def _load(cls: Any, fields: dict[str, Any]) -> Any:
 
 
 async def ask_peer(
-    addr: str, keys: Sequence[bytes], admission: Admission | None = None, *, node_id: str = ""
+    addr: str,
+    keys: Sequence[bytes],
+    admission: PromotionRequest | None = None,
+    *,
+    node_id: str = "",
 ) -> PeerState | NoAnswer:
     """Return the state of the replica at ``addr``. ``node_id`` is the caller's, if it has one.
 
@@ -94,17 +98,18 @@ class Responder:
         self,
         keys: Sequence[bytes],
         state: Callable[[str], PeerState],
-        admit: Callable[[Admission], Awaitable[bool]] | None = None,
+        admit: Callable[[PromotionRequest], Awaitable[bool]] | None = None,
     ) -> None:
         self._keys = keys
         self._state = state
         self._admit = admit
-        self._bindings: WeakKeyDictionary[Connection, bytes | None] = WeakKeyDictionary()
+        self._bindings: WeakKeyDictionary[PeerConnection, bytes | None] = WeakKeyDictionary()
 
     def receive(
-        self, connection: Connection, message: FormOpen | FormQuestion, nursery: trio.Nursery
+        self, connection: PeerConnection, message: FormOpen | FormQuestion, nursery: trio.Nursery
     ) -> None:
-        """Handle a message. Raises ``Refused`` unless it is the next one of a single exchange."""
+        """Handle a message. Raises ``PeerRefused`` unless it is the next one of a single
+        exchange."""
         if isinstance(message, FormOpen) and connection not in self._bindings:
             nonce = secrets.token_bytes(NONCE_BYTES)
             self._bindings[connection] = channel_binding(
@@ -114,7 +119,7 @@ class Responder:
             return
         binding, self._bindings[connection] = self._bindings.get(connection), None
         if binding is None or isinstance(message, FormOpen):
-            raise Refused("a formation message is out of order")
+            raise PeerRefused("a formation message is out of order")
         key = proven_key(self._keys, message.proofs, b"question", binding, message.body)
         if key is None:
             connection.put(FormAnswer())
@@ -122,14 +127,14 @@ class Responder:
             nursery.start_soon(self._answer, connection, message.body, key, binding)
 
     async def _answer(
-        self, connection: Connection, question: bytes, key: bytes, binding: bytes
+        self, connection: PeerConnection, question: bytes, key: bytes, binding: bytes
     ) -> None:
         try:
             asked, is_promoted = json.loads(question), False
             if (admission := asked.get("admission")) is not None:
                 if self._admit is None:
                     raise Unavailable("this replica is not a manager")
-                is_promoted = await self._admit(_load(Admission, admission))
+                is_promoted = await self._admit(_load(PromotionRequest, admission))
             state = self._state(asked.get("node_id", ""))
             fields = attrs.asdict(attrs.evolve(state, is_promoted=is_promoted))
         except SwarmError as error:

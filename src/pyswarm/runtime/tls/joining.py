@@ -27,7 +27,7 @@ from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
-from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, Connection, Refused
+from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, PeerConnection, PeerRefused
 from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import describe_failure
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
@@ -46,7 +46,7 @@ PAUSE_S = 0.3  # the pause between two rounds through all managers
 class ManagerConnection:
     """A connection to one manager, for one request at a time."""
 
-    def __init__(self, connection: Connection, answers: trio.MemoryReceiveChannel[Any]) -> None:
+    def __init__(self, connection: PeerConnection, answers: trio.MemoryReceiveChannel[Any]) -> None:
         self.connection = connection
         self._answers = answers
 
@@ -75,23 +75,23 @@ async def connect_to_manager(
     address = split(remote)
     send, receive = trio.open_memory_channel[Any](8)
 
-    def take(_: Connection, data: bytes) -> None:
+    def take(_: PeerConnection, data: bytes) -> None:
         message = wire.decode(data, wire.ANONYMOUS_BYTES_MAX)[1]
         try:
             send.send_nowait(message)
         except trio.WouldBlock:
-            raise Refused("it sends too much before it has a certificate") from None
+            raise PeerRefused("it sends too much before it has a certificate") from None
 
     try:
         with trio.fail_after(CONNECT_S):
             tcp = await trio.open_tcp_stream(address.host, address.port)
-            connection = Connection(Channel(tcp, context), dialed=True)
+            connection = PeerConnection(Channel(tcp, context), dialed=True)
             try:
                 await connection.handshake(Hello(), now=time.time())
             except BaseException:
                 connection.close()
                 raise
-    except (*CONNECTION_ERRORS, trio.TooSlowError, Refused, InvalidArgument) as problem:
+    except (*CONNECTION_ERRORS, trio.TooSlowError, PeerRefused, InvalidArgument) as problem:
         cause = (
             "timed out"
             if isinstance(problem, trio.TooSlowError)

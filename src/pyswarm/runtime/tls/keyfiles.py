@@ -150,12 +150,12 @@ class CertificateFiles:
                     raise MissingFile(name)
             key, name = self._read_key()
             roots = self._read(ROOT), self._read(COMING), self._read_as_of()
-            found = Credentials(key, self._matching_certificate(key), *roots)
-            load_bundle(found.root_pem)
+            credentials = Credentials(key, self._matching_certificate(key), *roots)
+            load_bundle(credentials.root_pem)
             with disk_errors(WHAT):
                 self._complete_interrupted_update(key, name)
         self._key_pem = key
-        return found
+        return credentials
 
     def _migrate_from_record(self, *, has_certificate: bool) -> Credentials | None:
         """Move the credentials from the node's records, where a hot backup stores them, to

@@ -277,20 +277,20 @@ class CertificateWorkload(MemberWorkload):
 
     def unsettled(self, store: Store) -> list[str]:
         """Return the nodes without the right certificate or roots."""
-        root, found = store.swarm.root_ca, []
+        root, reasons = store.swarm.root_ca, []
         if root.rotation is not None:
-            found.append(f"the root is being replaced by {root.rotation.cert.decode()}")
+            reasons.append(f"the root is being replaced by {root.rotation.cert.decode()}")
         for host in self._world.hosts.values():
             holder, node = self.certificates.holder(host), store.node(host.node_id)
             if holder is None or node is None or host.name in self._leaving:
                 continue
             if (holder.trust.root, holder.trust.coming) != (root.cert, b""):
-                found.append(f"{host.name} trusts {holder.trust}")
+                reasons.append(f"{host.name} trusts {holder.trust}")
             if root.cert not in holder.certificate.roots:
-                found.append(f"{host.name} has a certificate of {holder.certificate.roots}")
+                reasons.append(f"{host.name} has a certificate of {holder.certificate.roots}")
             if holder.certificate.role is not role_for(node):
-                found.append(f"{host.name} has a certificate as {holder.certificate.role}")
-        return found
+                reasons.append(f"{host.name} has a certificate as {holder.certificate.role}")
+        return reasons
 
 
 class RotationWorkload(CertificateWorkload):

@@ -168,11 +168,11 @@ class LifecycleWorkload(Workload):
     def _remove_payload(self, store: Store) -> Any:
         """Remove a payload, which is refused while it is in use."""
         kind = self._rng.choice(("secret", "config"))
-        found = list(store.all(kind))
-        if not found:
+        objects = list(store.all(kind))
+        if not objects:
             return None
         remove = RemoveSecret if kind == "secret" else RemoveConfig
-        return remove(self._rng.choice(found).id)
+        return remove(self._rng.choice(objects).id)
 
 
 def random_update(rng: Rng) -> UpdateConfig | None:

@@ -281,8 +281,10 @@ class MemberWorkload(Workload):
             for store in stores
             for config_object in store.configs()
         )
-        found = [Violation("only managers ask", "a forged request was granted")] if forged else []
-        return super().wrong() + found
+        violations = (
+            [Violation("only managers ask", "a forged request was granted")] if forged else []
+        )
+        return super().wrong() + violations
 
     # -- convergence
 

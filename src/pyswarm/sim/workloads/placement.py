@@ -93,8 +93,8 @@ class PlacementWorkload(Workload):
         )
 
     def wrong(self) -> list[Violation]:
-        found = [violation for rule in self._rules for violation in rule.found]
-        return super().wrong() + found
+        violations = [violation for rule in self._rules for violation in rule.found]
+        return super().wrong() + violations
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let every node take tasks again, and drop all constraints if a task waits: another

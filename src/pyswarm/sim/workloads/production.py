@@ -129,15 +129,17 @@ class ProductionWorkload(Workload):
 
     def wrong(self) -> list[Violation]:
         """Return the services that find no node at the end, with all nodes in use."""
-        found, leader = super().wrong(), self._world.leader()
+        violations, leader = super().wrong(), self._world.leader()
         if not self._is_repaired or leader is None or leader.machine is None:
-            return found
+            return violations
         waiting = {
             task.service_name: task.err
             for task in leader.machine.store.tasks()
             if _is_unplaced(task)
         }
-        return found + [Violation("placement", f"{name}: {why}") for name, why in waiting.items()]
+        return violations + [
+            Violation("placement", f"{name}: {why}") for name, why in waiting.items()
+        ]
 
 
 def _is_unplaced(task: Task) -> bool:

@@ -434,8 +434,8 @@ class ReplicaWorkload(Workload):
         if not self._is_healthy() or self._step:
             return [f"the voters do not return to their number after {self._step or 'a fault'}"]
         names = [name for name in self._acknowledged if name != "web"]
-        found = [f"{name} was lost" for name in names if store.by_name("config", name) is None]
-        return found + super().unsettled(store)
+        reasons = [f"{name} was lost" for name in names if store.by_name("config", name) is None]
+        return reasons + super().unsettled(store)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Remove dead nodes as an operator would, unless the swarm is elastic."""

@@ -157,15 +157,15 @@ class Workload:
 
     def _send_repairs(self, host: SimulatedHost, bodies: Iterable[Any]) -> bool:
         """Send requests that repair something; return whether there were any."""
-        found = list(bodies)
-        for body in found:
+        requests = list(bodies)
+        for body in requests:
             self._world.request(host, body, self._on_answer)
-        return bool(found)
+        return bool(requests)
 
     def wrong(self) -> list[Violation]:
         """Return the violations of this workload's own rules since the last call."""
-        found, self._lost = self._lost, []
-        return found
+        violations, self._lost = self._lost, []
+        return violations
 
     def unsettled(self, store: Store) -> list[str]:
         """Describe everything that has not converged yet, other than services and nodes."""

@@ -30,7 +30,7 @@ from pyswarm.raft import (
     encode,
     split_chunks,
 )
-from pyswarm.sim.logdisk import LogDisk, Outcome
+from pyswarm.sim.logdisk import LogDisk, WriteOutcome
 from pyswarm.sim.network import SimulatedNetwork
 from pyswarm.testing.linearizable import Operation
 from pyswarm.testing.raft.checkers import Checkers
@@ -220,7 +220,7 @@ class RaftWorld:
         if host.incarnation != incarnation or host.replica is None:
             return
         ready = host.disk.pending[0]
-        if host.disk.done(ready) is Outcome.FULL:
+        if host.disk.done(ready) is WriteOutcome.FULL:
             self.refused(host, host.replica)
             return
         if host.pipeline.is_refused:

@@ -9,7 +9,7 @@ import attrs
 
 from pyswarm.ioutil.virtual_clock import VirtualClock
 from pyswarm.raft import Ready, Snapshot
-from pyswarm.sim.logdisk import LogDisk, Outcome
+from pyswarm.sim.logdisk import LogDisk, WriteOutcome
 from pyswarm.sim.world import SNAPSHOT_SAVE_S
 from pyswarm.storage import Batch, DiskFull, Identity, MemoryDirectory, MemoryStorage
 from pyswarm.storage.protocol import Done, Recovered
@@ -42,11 +42,11 @@ class VirtualStorage(MemoryStorage):
             )
 
         def written() -> None:
-            outcome = Outcome.DROPPED if self._is_closed else self._disk.done(ready)
-            if outcome is Outcome.SAFE:
+            outcome = WriteOutcome.DROPPED if self._is_closed else self._disk.done(ready)
+            if outcome is WriteOutcome.SAFE:
                 self._refused = None
                 done(None)
-            elif outcome is Outcome.FULL:
+            elif outcome is WriteOutcome.FULL:
                 self._refused = self._refused or (batch, ready)
                 done(DiskFull(outcome.value))
 
@@ -55,7 +55,7 @@ class VirtualStorage(MemoryStorage):
     def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:
         def saved() -> None:
             if not self._is_closed:
-                done(DiskFull(Outcome.FULL.value) if self._disk.is_full else None)
+                done(DiskFull(WriteOutcome.FULL.value) if self._disk.is_full else None)
 
         self._clock.call_at(self._clock.now + SNAPSHOT_SAVE_S, saved)
 

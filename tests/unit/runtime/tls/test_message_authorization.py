@@ -189,7 +189,7 @@ async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.Mo
 async def whisper(port: int, message: Any) -> None:
     """Say one thing on a line of its own, and hang up."""
     tcp = await trio.open_tcp_stream("127.0.0.2", port)
-    line = connection.Connection(Channel(tcp, unverified_context()), dialed=True)
+    line = connection.PeerConnection(Channel(tcp, unverified_context()), dialed=True)
     await line.handshake(Hello(), now=0.0)
     line.put(message)
     await line._write_waiting()

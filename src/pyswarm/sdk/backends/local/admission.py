@@ -15,10 +15,10 @@ from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.node.replacement import predecessors
 from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.runtime.node import RunningNode
-from pyswarm.runtime.tls.forming import Admission
+from pyswarm.runtime.tls.forming import PromotionRequest
 
 
-async def admit(leader: RunningNode, admission: Admission) -> bool:
+async def admit(leader: RunningNode, admission: PromotionRequest) -> bool:
     """Promote the node if it can be a spare, if a manager is missing, or if it replaces one.
     Return whether it is to be a manager.
 

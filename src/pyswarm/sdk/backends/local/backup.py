@@ -27,7 +27,7 @@ from pyswarm.runtime.backup import (
 )
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import open_disk
-from pyswarm.runtime.recovery import RestartOptions, make_new_cluster
+from pyswarm.runtime.recovery import ReopenOptions, make_new_cluster
 from pyswarm.runtime.tls import TlsEndpoint
 from pyswarm.runtime.tls.credentials import BLOB
 from pyswarm.secretstore import UnlockKey
@@ -129,7 +129,7 @@ async def restore(
     with staged_directory(state_dir, "the state directory") as part:
         with disk_errors("the state directory"):
             copy_files(source, part)
-        return await make_sole_manager(part, RestartOptions(unlock_key, True), advertise_addr)
+        return await make_sole_manager(part, ReopenOptions(unlock_key, True), advertise_addr)
 
 
 def check_source(source: Path) -> None:
@@ -139,7 +139,7 @@ def check_source(source: Path) -> None:
         verify(source)
 
 
-async def make_sole_manager(path: Path, how: RestartOptions, advertise_addr: str | None) -> str:
+async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
     disk, remembered = open_disk(path, unlock_key=how.unlock_key)
     try:

@@ -23,7 +23,7 @@ from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.machine import Caller
 from pyswarm.node.formation import lacks_leader
 from pyswarm.runtime.commit_hint import wait_replayed
-from pyswarm.runtime.tls.connection import HANDSHAKE_S, Connection, Refused
+from pyswarm.runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.operations import target_class
@@ -45,7 +45,7 @@ class ClientServer:
         self._keys = keys
         cluster_class: Any = target_class("cluster")
         self._control = ControlServer(self, cluster_class, has_leader=self._has_leader)
-        self._clients: dict[Connection, trio.CancelScope] = {}
+        self._clients: dict[PeerConnection, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -64,8 +64,8 @@ class ClientServer:
             finally:
                 self._nursery = endpoint.on_client = None
 
-    async def _accept(self, connection: Connection) -> None:
-        """Authenticate a client, and take over its connection. Raises ``Refused``."""
+    async def _accept(self, connection: PeerConnection) -> None:
+        """Authenticate a client, and take over its connection. Raises ``PeerRefused``."""
         self._check_available()
         frames = Frames(TlsStream(connection.channel), bytes_max=PROOF_FRAME_BYTES_MAX)
         try:
@@ -75,9 +75,9 @@ class ClientServer:
                     frames, self._keys, certificate, self._describe
                 )
         except (BadFrame, trio.TooSlowError) as problem:
-            raise Refused(str(problem) or "a client's authentication took too long") from None
+            raise PeerRefused(str(problem) or "a client's authentication took too long") from None
         if not is_known:
-            raise Refused("a client has another secret")
+            raise PeerRefused("a client has another secret")
         self._check_available()
         assert self._nursery is not None
         frames.bytes_max = REQUEST_BYTES_MAX
@@ -86,11 +86,11 @@ class ClientServer:
 
     def _check_available(self) -> None:
         if self._nursery is None or not self._can_serve():
-            raise Refused("this replica cannot serve clients now")
+            raise PeerRefused("this replica cannot serve clients now")
         if len(self._clients) >= CLIENTS_MAX:
-            raise Refused(f"this replica already has {CLIENTS_MAX} clients")
+            raise PeerRefused(f"this replica already has {CLIENTS_MAX} clients")
 
-    async def _serve(self, connection: Connection, frames: Frames) -> None:
+    async def _serve(self, connection: PeerConnection, frames: Frames) -> None:
         try:
             with suppress(AttributeError, OSError):  # the option exists on Linux
                 sock = connection.channel.sock

@@ -58,10 +58,10 @@ from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.peers import PeerList
-from pyswarm.runtime.recovery import RestartOptions, check_not_backup
+from pyswarm.runtime.recovery import ReopenOptions, check_not_backup
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
+from pyswarm.runtime.tls.forming import PromotionRequest, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
 from pyswarm.sdk.backends.local.admission import admit, remove_earlier_identities
 from pyswarm.sdk.backends.local.clients import ClientServer
@@ -89,7 +89,7 @@ class ReplicaStartup:
         self,
         settings: Settings,
         swarm: Swarm,
-        open_options: RestartOptions,
+        open_options: ReopenOptions,
         peers: str | Sequence[str],
         secret: str | Sequence[str],
         managers: int | None,
@@ -174,7 +174,7 @@ class ReplicaStartup:
         state_dir, open_options = self.settings.state, self._open_options
         check_not_backup(state_dir)
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
-            open_options = RestartOptions()  # the key would lock a new directory
+            open_options = ReopenOptions()  # the key would lock a new directory
         disk, recovered = await bootstrap.reopen_disk(state_dir, open_options)
         record = None if recovered.is_init_unfinished else recovered.record
         if record is not None:
@@ -314,7 +314,7 @@ class ReplicaStartup:
 
     # -- while the node runs
 
-    async def _admit(self, admission: Admission) -> bool:
+    async def _admit(self, admission: PromotionRequest) -> bool:
         if self._member is None:
             raise Unavailable("the leader is starting")
         async with self._admitting:
@@ -409,7 +409,9 @@ class ReplicaStartup:
             return not self._is_new  # a restart must not depend on the secret
         managers = self._policy.managers if self._policy.is_listed else 0
         try:
-            answer = await ask_peer(leader, self._peers.keys, Admission(member.node_id, managers))
+            answer = await ask_peer(
+                leader, self._peers.keys, PromotionRequest(member.node_id, managers)
+            )
         except SwarmError as error:
             self._note_waiting(Unavailable(f"waiting for the leader at {leader}: {error}"))
             return False
