@@ -76,6 +76,8 @@ def violation(bug: Bug, seed: int) -> str:
                 Simulation(seed, workload=bug.histories).run(SECONDS)
         except Found as found:
             return str(found)
+        except (TypeError, NameError):
+            raise  # the patch no longer fits the code that it replaces
         except Exception as broken:  # the product's own checks count, too
             return f"{type(broken).__name__}: {broken}"
     return ""

@@ -87,3 +87,5 @@ def test_only_an_update_excuses_tasks_of_an_old_spec(is_updating: bool) -> None:
     waiting = attrs.evolve(waiting, state=TaskState.PENDING, err="no suitable node")
     view = SimpleNamespace(tasks_of_service=lambda _: [waiting])
     assert waits_for_room(view, service) is is_updating
+    scaled = attrs.evolve(service, spec_version=3)  # the waiting task is still up to date
+    assert waits_for_room(view, scaled) is is_updating

@@ -357,7 +357,8 @@ def waits_for_room(view: Reader, service: Service) -> bool:
     return (status is not None and status.state.is_under_way) and any(
         is_unplaceable(task)
         for task in view.tasks_of_service(service.id)
-        if task.spec_version == service.spec_version and task.desired_state <= TaskState.RUNNING
+        if task.desired_state <= TaskState.RUNNING
+        and (task.spec_version == service.spec_version or task.spec == service.spec.task)
     )
 
 
