@@ -1,19 +1,29 @@
-"""The CPUs and memory that the tasks on the nodes need for each unit of a generic resource.
+"""What the placed tasks ask of generic resources: the CPUs and memory that they need with each
+unit, and the nodes that their constraints require.
 
-The averages are rounded to their leading binary digits. They then change rarely, which lets the
+The figures are rounded to their leading binary digits. They then change rarely, which lets the
 scheduler keep the scores that depend on them. They are derived from the placed tasks alone, so a
 plan, a swarm and its next leader all arrive at the same ones.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping
+from itertools import product
+
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import UNIT
+from pyswarm.scheduler.constraint import parse_all
+from pyswarm.scheduler.node import NodeInfo
 
 SIGNIFICANT_BITS = 3  # an average is off by at most an eighth
+PRESSURE_SCALE = 1 << 32  # pressures are integers, so that their sums are exact
 
 Typical = tuple[int, int, int]
 """Thousandths of a generic resource, with the nano-CPUs and bytes that tasks need for as many."""
+
+Requirement = tuple[str, tuple[str, ...]]  # a kind of generic resource, and constraints
 
 
 def _rounded(number: int, bits: int) -> int:
@@ -24,14 +34,66 @@ def _rounded(number: int, bits: int) -> int:
 class Demand:
     """Averages over the tasks that hold generic resources."""
 
-    __slots__ = ("typical", "key", "_totals")
+    __slots__ = ("typical", "key", "_totals", "_nodes", "_required", "_supply", "_scarce")
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: Mapping[str, NodeInfo] | None = None) -> None:
         self.typical: dict[str, Typical] = {}
         """By kind. The amount is about that of one task, and at least one unit."""
         self.key: tuple[tuple[str, Typical], ...] = ()
         """The same as ``typical``, as a key for caches."""
         self._totals: dict[str, tuple[int, int, int, int]] = {}
+        self._nodes = {} if nodes is None else nodes
+        self._required: Counter[Requirement] = Counter()  # the thousandths that tasks hold
+        self._supply: dict[Requirement, Counter[int]] = {}  # the units of matching node classes
+        self._scarce: frozenset[int] | None = frozenset()
+
+    @property
+    def scarce(self) -> frozenset[int]:
+        """The ``class_id`` of the nodes whose units the tasks with constraints require more than
+        those of the average node. A task requires all units that it may use in equal parts."""
+        if self._scarce is None:
+            pressures: Counter[tuple[str, int]] = Counter()
+            averages: Counter[str] = Counter()
+            for (kind, constraints), amount in self._required.items():
+                supply = self._supply_of(kind, constraints)
+                if 0 < supply.total() < (total := self._supply_of(kind, ()).total()):
+                    weight = PRESSURE_SCALE * _rounded(amount, SIGNIFICANT_BITS)
+                    averages[kind] += weight // total
+                    pressures.update(
+                        dict.fromkeys(product([kind], supply), weight // supply.total())
+                    )
+            self._scarce = frozenset(
+                [id for (kind, id), pressure in pressures.items() if pressure > averages[kind]]
+            )
+        return self._scarce
+
+    def _supply_of(self, kind: str, constraints: tuple[str, ...]) -> Counter[int]:
+        if (supply := self._supply.get((kind, constraints))) is None:
+            supply = self._supply[kind, constraints] = Counter()
+            parsed = parse_all(constraints) or ()
+            tests = [one for one in parsed if not (one.names_nodes or one.names_neighbours)]
+            matches: dict[int, bool] = {}
+            for info in self._nodes.values():
+                if kind in info.units:
+                    if info.class_id not in matches:
+                        matches[info.class_id] = all(one.matches(info.node) for one in tests)
+                    if matches[info.class_id]:
+                        supply[info.class_id] += info.units[kind].total
+        return supply
+
+    def forget_nodes(self) -> None:
+        """Note that a node was added, changed or removed."""
+        self._supply.clear()
+        self._scarce = None
+
+    def _require(self, requirement: Requirement, amount: int) -> None:
+        before = self._required[requirement]
+        self._required[requirement] = before + amount
+        if not before + amount:
+            del self._required[requirement]
+            self._supply.pop(requirement, None)
+        if _rounded(before, SIGNIFICANT_BITS) != _rounded(before + amount, SIGNIFICANT_BITS):
+            self._scarce = None
 
     def count(self, task: Task, sign: int) -> None:
         """Add a task, or remove it if ``sign`` is -1."""
@@ -39,6 +101,8 @@ class Demand:
         for held in task.assigned_generic:
             if held.amount <= 0:
                 continue
+            if constraints := task.spec.placement.constraints:
+                self._require((held.kind, constraints), sign * held.amount)
             tasks, amount, cpus, memory = self._totals.pop(held.kind, (0, 0, 0, 0))
             tasks += sign
             amount += sign * held.amount

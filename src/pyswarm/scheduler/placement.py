@@ -287,7 +287,8 @@ class GroupPlacement(Rankings):
 
     def _demand(self) -> Hashable:
         """Return what the strategy's scores depend on besides the node and the group."""
-        return self.cluster.demand.key if self._follows_demand else ()
+        demand = self.cluster.demand
+        return (demand.key, demand.scarce) if self._follows_demand else ()
 
     def _scored_pool(self, group: TaskGroup) -> ScoredPool:
         shape = group.shape

@@ -212,6 +212,7 @@ class ClusterState:
 
     def upsert_node(self, node: Node) -> None:
         """Add a node, or replace it by its new version."""
+        self.cluster.demand.forget_nodes()
         info = self.by_id.get(node.id)
         class_id = self._enter_class(node, len(self.nodes) if info is None else info.index)
         if info is None:
@@ -238,6 +239,7 @@ class ClusterState:
         info = self.by_id.get(node_id)
         if info is None:
             return
+        self.cluster.demand.forget_nodes()
         self.reservations.leave_node(info)
         del self.by_id[node_id]
         for task in list(info.tasks.values()):

@@ -102,17 +102,20 @@ class LeastFragmentation:
     the task:
 
     1. strands the least of the generic resources, or makes the most of them usable again;
-    2. fits into a unit that is partly used already;
-    3. leaves the least of the generic resources free;
-    4. leaves the free CPUs and the free memory closest to the same proportion of the node;
-    5. leaves the least CPUs and memory free, as with ``binpack``.
+    2. leaves *scarce* units free: those that the constraints of placed tasks require more than
+       others, such as the GPUs of a popular model;
+    3. fits into a unit that is partly used already;
+    4. leaves the least of the generic resources free;
+    5. leaves the free CPUs and the free memory closest to the same proportion of the node;
+    6. leaves the least CPUs and memory free, as with ``binpack``.
     """
 
     name = "least-fragmentation"
     by_shape = False  # it also depends on the tasks of other nodes
 
     def score(self, node: NodeInfo, group: TaskGroup) -> Score:
-        needs, offer, typical = group.shape.needs, node.offer, group.cluster.demand.typical
+        needs, offer, demand = group.shape.needs, node.offer, group.cluster.demand
+        typical, is_scarce = demand.typical, node.class_id in demand.scarce
         cpus, memory = node.nano_cpus, node.memory_bytes
         cpus_left, memory_left = cpus - needs.nano_cpus, memory - needs.memory_bytes
         all_cpus, all_memory = offer.nano_cpus, offer.memory_bytes
@@ -150,7 +153,15 @@ class LeastFragmentation:
             imbalance = (after - before) / (all_cpus * all_memory)
         share_left = cpus_left / all_cpus if all_cpus else 0.0
         share_left += memory_left / all_memory if all_memory else 0.0
-        return (stranded, opened, generic_left, imbalance, share_left, -node.active_tasks)
+        return (
+            stranded,
+            is_scarce,
+            opened,
+            generic_left,
+            imbalance,
+            share_left,
+            -node.active_tasks,
+        )
 
 
 class Weighted:

@@ -20,7 +20,7 @@ class ClusterView:
     ) -> None:
         self._nodes = nodes
         self._labels = labels
-        self.demand: Demand = Demand()
+        self.demand: Demand = Demand(nodes)
         """What the tasks need together with each generic resource, on average."""
 
     @property

@@ -49,6 +49,13 @@ def test_a_share_prefers_a_partly_used_unit_to_a_fuller_node():
     assert nodes_of(nodes, [first, service("second", generic={"gpu": 0.5})]) == ["four", "four"]
 
 
+def test_a_task_that_accepts_any_model_leaves_the_model_that_others_require():
+    nodes = [node(model, generic={"gpu": 2}, labels={"model": model}) for model in ("new", "old")]
+    picky = {"generic": {"gpu": 1}, "constraints": ["node.labels.model==new"]}
+    services = [service("a", **picky), service("any", generic={"gpu": 1}), service("b", **picky)]
+    assert nodes_of(nodes, services) == ["new", "old", "new"]
+
+
 def test_tasks_that_need_cpus_and_tasks_that_need_memory_share_nodes():
     nodes = placement.nodes(2, cpus=8, memory="8g")
     services = [

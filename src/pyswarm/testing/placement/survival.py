@@ -244,11 +244,21 @@ class Losses:
             node = (info.class_id, info.ready, info.node.spec.availability)
             return id if may_read_names else (node, frozenset(tasks.items()), free, shares, matches)
 
+        # Only nodes that can get a task take part in ties.
+        tied = set(self._up)
+        if bounds is not None and is_certain and not scheduler.policies:
+            rooms = (bounds.room(id) for id in bounds.services)
+            if all(map(bounds.template, (one for one in bounds.services.values() if one.tasks))):
+                tied = {id for room in rooms for id, tasks in room.items() if tasks}
         classes: dict[Hashable, Runs] = {}
-        for key, run in groupby(self._up, class_of):
+        for id in self._up:
+            if id not in tied:
+                classes.setdefault(class_of(id), [[]])[0].append(id)
+        for key, run in groupby(filter(tied.__contains__, self._up), class_of):
             ids = list(run)
             classes.setdefault(key, []).extend([ids] if is_certain else ([id] for id in ids))
-        return list(classes.values())
+        order = {id: index for index, id in enumerate(self._up)}
+        return sorted(classes.values(), key=lambda runs: order[runs[0][0]])
 
 
 def _cases(wanted: Sequence[tuple[Runs, int]]) -> Iterator[list[str]]:
