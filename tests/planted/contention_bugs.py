@@ -60,7 +60,7 @@ def ignores_reservations(patch: Patch) -> None:
 def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     """A waiting task reserves any node."""
 
-    def first_node(self: Backfill, waiting: Any) -> None:
+    def first_node(self: Backfill, waiting: Any, earlier: object = ()) -> None:
         for _, task in waiting:
             self.reservations[task.id] = reservation_for(task, self._state.node_at(0))
 
