@@ -28,6 +28,7 @@ from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.executors.ownership import check_unused
 from pyswarm.ids import new_id
+from pyswarm.ioutil.addresses import listen_address
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.loops import is_async
 from pyswarm.ioutil.observe import Observer
@@ -529,7 +530,9 @@ def reopen(settings: Settings, options: ReopenOptions) -> Prepare:
             assert recovered.record is not None
             if recovered.is_init_unfinished:
                 raise NoNodeHere(INIT_UNFINISHED, hint="create the swarm again with Cluster.init")
-            restored = _with_former_addresses(settings, disk, recovered.record)
+            restored = _with_former_addresses(
+                settings, disk, recovered.record, may_move=options.force_new_cluster
+            )
             location = closing.location = _reserve_address(
                 restored, _preferred_address(restored, recovered.record)
             )
@@ -587,15 +590,24 @@ async def resume(settings: Settings, disk: Disk, recovered: RecoveredState) -> P
         return await _rebuild_node(restored, disk, recovered, location)
 
 
-def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -> Settings:
+def _with_former_addresses(
+    settings: Settings, disk: Disk, record: NodeRecord, *, may_move: bool = False
+) -> Settings:
     """Return the settings of a restart. Without ``listen_addr``, a node that used TLS does so
-    again, and addresses that were not given are those of its last run."""
+    again, and addresses that were not given are those of its last run. With port 0, a manager that
+    cannot move gets the port that was picked for it before."""
     network = settings.network
     if isinstance(network, DefaultNetwork) and disk.certificates.load() is not None:
         network = TlsNetwork()
-    if not isinstance(network, TlsNetwork) or settings.listen_addr is not None:
+    if not isinstance(network, TlsNetwork):
         return settings
     former = former_addresses(disk, record)
+    if settings.listen_addr is not None:
+        if former.listen is None or may_move or not _has_fixed_address(settings, record):
+            return settings
+        any_port = attrs.evolve(listen_address(former.listen), port=0)
+        is_same = listen_address(settings.listen_addr) == any_port
+        return attrs.evolve(settings, listen_addr=former.listen) if is_same else settings
     return attrs.evolve(
         settings,
         network=network,
@@ -603,6 +615,12 @@ def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -
         advertise_addr=settings.advertise_addr or former.advertise,
         data_path_addr=settings.data_path_addr or former.data_path,
     )
+
+
+def _has_fixed_address(settings: Settings, record: NodeRecord) -> bool:
+    """Return whether the node is a manager that must keep its address. Replicas may move, because
+    they rediscover each other."""
+    return bool(record.member_id) and REPLICA_LABEL not in settings.labels
 
 
 def _preferred_address(settings: Settings, record: NodeRecord) -> str:
@@ -616,8 +634,7 @@ async def _rebuild_node(
 ) -> PreparedNode:
     record = recovered.record
     assert record is not None
-    # Replicas may move, because they rediscover each other.
-    if record.member_id and REPLICA_LABEL not in settings.labels:
+    if _has_fixed_address(settings, record):
         check_not_moved(location, record.addr)
     executor = _checked_executor(settings)
     return await _create_node(

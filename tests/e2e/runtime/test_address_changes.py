@@ -72,6 +72,17 @@ async def test_manager_at_a_new_address_raises_manager_moved(tmp_path: Path) -> 
         assert (await founder.status()).managers[0].addr == founder.addr
 
 
+@pytest.mark.parametrize("restart", [Cluster.open, Cluster.open_or_init])
+async def test_a_manager_keeps_the_port_that_was_picked_for_it(tmp_path: Path, restart) -> None:
+    """A node in its own process, or a shared one, is restarted with the same options."""
+    async with Cluster.init(
+        state_dir=tmp_path, listen_addr="127.0.0.2:0", executor=executor()
+    ) as founder:
+        known = founder.addr
+    async with restart(tmp_path, listen_addr="127.0.0.2:0", executor=executor()) as founder:
+        assert founder.addr == known
+
+
 async def test_lost_host_address_moves_a_worker_and_warns_on_a_manager(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
