@@ -52,6 +52,9 @@ RELEASE_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 0.5
 """How long a caller whose ``timeout`` has passed still waits to leave the queue."""
 
+TRY_TIMEOUT_S = 10.0
+"""How long a caller with ``timeout=0`` waits for the swarm's answer. It allows for an election."""
+
 SUSPEND_CHECK_S = 0.25
 """How often a lease is checked against its clock, because timers do not advance while the system is
 suspended."""
@@ -346,7 +349,8 @@ async def _acquire(
 ) -> Lease:
     """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
-    deadline = trio.current_time() + timeout if timeout else inf
+    patience = timeout if wait else TRY_TIMEOUT_S
+    deadline = trio.current_time() + patience if patience else inf
 
     async def leave(lease: Lease) -> None:
         rest = max(deadline - trio.current_time(), LEAVE_TIMEOUT_S)
@@ -372,10 +376,15 @@ async def _acquire(
             else:
                 await leave(lease)
 
-    def timeout_error() -> DeadlineExceeded:
+    def timeout_error() -> SwarmError:
+        if not wait:  # DeadlineExceeded would mean that the lock is held
+            return Unavailable(
+                f"lock {name} was not acquired: the swarm did not answer within {patience:g} s",
+                hint="check that the swarm has a leader and that this node's process is running",
+            )
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
 
-    return await with_timeout(acquire_with_retries, timeout if wait else None, timeout_error)
+    return await with_timeout(acquire_with_retries, patience, timeout_error)
 
 
 async def _join_queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 
@@ -290,3 +291,20 @@ async def test_an_operator_takes_a_lock_away() -> None:
                         await lease.cluster.configs.create("late", b"1")
         await anext(events)
         assert (await anext(events)).reason == "an operator released the lock"
+
+
+@pytest.mark.long
+async def test_a_lock_without_waiting_gives_up_on_a_suspended_node(monkeypatch) -> None:
+    monkeypatch.setattr("pyswarm.sdk.locks.TRY_TIMEOUT_S", 0.2, raising=False)
+    others = set(psutil.Process().children())
+    async with Cluster.init(own_process=True) as cluster:
+        [node] = set(psutil.Process().children()) - others
+        node.suspend()
+        try:
+            with trio.fail_after(15), pytest.raises(Unavailable, match="did not answer"):
+                async with cluster.lock("migrate", ttl=600, timeout=0):
+                    pass
+        finally:
+            node.resume()
+        async with cluster.lock("migrate", timeout=60):  # the abandoned request is released
+            pass
