@@ -15,6 +15,11 @@ STEADY_S = 300.0  # a failure after running this long counts as the first in a r
 
 EARLY_EXIT_S = 30.0  # a program that exits with 0 after running this long has done so on purpose
 
+FAILURE_WINDOW_MIN_S = 30.0
+FAILURE_WINDOW_MAX_S = 600.0
+"""A failure counts for twice the lifetime of the failed task, within these limits in seconds. So a
+service in a crash loop never looks healthy in between."""
+
 NODE_RESTARTED = "node restarted"
 """The error of a task that did not survive a restart of its node."""
 
@@ -36,6 +41,15 @@ def exited_early(task: Task) -> bool:
     policy = task.spec.restart
     is_restarted = policy is None or policy.condition is RestartCondition.ANY
     return is_restarted and task.status_at - (task.running_at or task.created_at) < EARLY_EXIT_S
+
+
+def crash_counts_until(task: Task) -> float:
+    """Return the cluster time until which the task's crash makes its service unhealthy; 0.0 if it
+    has not crashed."""
+    if not ended_by_itself(task) or (task.state is TaskState.COMPLETE and not exited_early(task)):
+        return 0.0
+    lifetime = task.status_at - task.created_at
+    return task.status_at + min(max(2 * lifetime, FAILURE_WINDOW_MIN_S), FAILURE_WINDOW_MAX_S)
 
 
 def failures_in_row(task: Task) -> int:

@@ -256,7 +256,8 @@ class Task(Serializable):
     spec_version: int = 0
     """The service's ``spec_version`` when the task was created."""
     slot: int = 0
-    """The replica's number, from 1. It is 0 in a global service, whose slots are nodes."""
+    """The replica's number, from 1, or from 0 in a replicated job. It is 0 in a global service,
+    whose slots are nodes."""
     node_id: str = ""
     """The node that the task is assigned to. It is empty until the task is placed."""
     desired_state: TaskState = TaskState.RUNNING
@@ -320,6 +321,11 @@ class Task(Serializable):
     reserved_on: str = attrs.field(default="", metadata=since(4))
     """The node on which the scheduler has reserved resources for this task, which is still
     pending."""
+    crash_counts_until: float = attrs.field(default=0.0, metadata=since(4))
+    """The cluster time until which the crash of the task before this one makes the service
+    unhealthy, or 0. The crashed task itself may be deleted."""
+    is_in_replicated_job: bool = attrs.field(default=False, metadata=since(4))
+    """Whether its service is a replicated job, whose slots are numbered from 0."""
 
     @property
     def name(self) -> str:
@@ -328,6 +334,11 @@ class Task(Serializable):
         if self.spec.attachment is not None:
             return next((name for config in self.spec.networks for name in config.aliases), self.id)
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
+
+    @property
+    def has_slot_number(self) -> bool:
+        """Whether ``slot``, and not the node, identifies the task's place in its service."""
+        return self.slot > 0 or self.is_in_replicated_job
 
     @property
     def takes_traffic(self) -> bool:

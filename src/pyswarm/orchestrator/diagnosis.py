@@ -27,7 +27,7 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import STEADY_S, ended_by_itself, exited_early
+from pyswarm.model.backoff import FAILURE_WINDOW_MIN_S, STEADY_S, crash_counts_until, exited_early
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
@@ -55,11 +55,6 @@ FAILED = (TaskState.FAILED, TaskState.REJECTED)
 UNHEALTHY_STATES = ("failing", "incomplete")
 
 NEED = re.compile(r"(?:^|; )needs (.+?), ")  # in a filter's description of what a node lacks
-
-FAILURE_WINDOW_MIN_S = 30.0
-FAILURE_WINDOW_MAX_S = 600.0
-"""A failure counts for twice the lifetime of the failed task, within these limits in seconds. So a
-service in a crash loop never looks healthy in between."""
 
 START_S = 120.0
 START_MAX_S = 300.0
@@ -409,7 +404,7 @@ def latest_task(tasks: Iterable[Task]) -> Task | None:
 
 def slot_identity(task: Task) -> tuple[str, int | str]:
     """Return what a task shares with those before it: its service, and its slot or node."""
-    return task.service_id, task.slot or task.node_id
+    return task.service_id, task.slot if task.has_slot_number else task.node_id
 
 
 def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
@@ -434,10 +429,9 @@ def diagnose_tasks(tasks: Collection[Task], spec_version: int) -> Diagnosis | No
     if last is None:
         return _deleted_failure(tasks, spec_version)
     failed = [task for task in troubled if _has_failed(task) and task.spec_version == spec_version]
-    places = {task.slot or task.node_id for task in failed}
+    places = set(map(slot_identity, failed))
     is_repeated = last in failed and len(failed) > len(places)
-    own = filter(ended_by_itself, failed)
-    until = max((task.status_at + _failure_window_s(task) for task in own), default=0.0)
+    until = max(map(crash_counts_until, failed), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 
 
@@ -447,7 +441,7 @@ def _deleted_failure(tasks: Iterable[Task], spec_version: int) -> Diagnosis | No
     restarted = [
         task
         for task in tasks
-        if (task.failed_before or task.failures)
+        if (task.failed_before or task.failures or task.crash_counts_until)
         and task.spec_version == spec_version
         and task.desired_state <= TaskState.COMPLETE
     ]
@@ -458,10 +452,5 @@ def _deleted_failure(tasks: Iterable[Task], spec_version: int) -> Diagnosis | No
     until = max(task.created_at, task.start_after) + (
         STEADY_S if is_repeated else FAILURE_WINDOW_MIN_S
     )
+    until = max(until, *(other.crash_counts_until for other in restarted))
     return Diagnosis("a task failed; raise the task history limit to see why", is_repeated, until)
-
-
-def _failure_window_s(failed: Task) -> float:
-    return min(
-        max(2 * (failed.status_at - failed.created_at), FAILURE_WINDOW_MIN_S), FAILURE_WINDOW_MAX_S
-    )

@@ -101,7 +101,8 @@ def short_task_name(task: Task, nodes: Mapping[str, str]) -> str:
 
     ``nodes`` has the host names by id.
     """
-    return f"{task.service_name}.{task.slot or nodes.get(task.node_id, task.node_id)}"
+    slot = task.slot if task.has_slot_number else nodes.get(task.node_id, task.node_id)
+    return f"{task.service_name}.{slot}"
 
 
 def describe_task(task: Task, nodes: Mapping[str, str], *, is_stale: bool = False) -> str:

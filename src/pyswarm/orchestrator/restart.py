@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.env import Rng
-from pyswarm.model.backoff import failures_in_row
+from pyswarm.model.backoff import crash_counts_until, failures_in_row
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
@@ -194,7 +194,8 @@ class Restarts:
         drained = node is not None and node.spec.availability is Availability.DRAIN
         stopped = has_stopped(ended, tx)
         # Failures of another spec do not count.
-        failed = failures_in_row(task) if task.spec_version == service.spec_version else 0
+        is_current = task.spec_version == service.spec_version
+        failed = failures_in_row(task) if is_current else 0
         delay = 0.0 if drained else restart_delay(task.spec.restart, failed)
         successor = new_task(
             tx,
@@ -210,6 +211,7 @@ class Restarts:
             if is_pinned(service)
             else failures_to_record(siblings, service.spec_version, now),
             failed_before=failed,
+            crash_counts_until=crash_counts_until(task) if is_current else 0.0,
             succeeds=[task],
             kept_room=kept_room,
         )

@@ -108,6 +108,7 @@ def new_task(
     replaces: str = "",
     failures: tuple[Failure, ...] = (),
     failed_before: int = 0,
+    crash_counts_until: float = 0.0,
     takes_over: str = "",
     succeeds: Sequence[Task] = (),
     kept_room: KeptRoom | None = None,
@@ -143,6 +144,8 @@ def new_task(
         takes_over=takes_over,
         queued_at=min(map(queued_at, succeeds)) if succeeds else 0.0,
         kept_room=kept_room,
+        crash_counts_until=crash_counts_until,
+        is_in_replicated_job=is_job(service) and not is_pinned(service),
     )
 
 

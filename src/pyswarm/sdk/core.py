@@ -132,7 +132,10 @@ if TYPE_CHECKING:
         load_of as load_of,
     )
     from pyswarm.orchestrator.depends_on import awaited_services as awaited_services
-    from pyswarm.orchestrator.event_messages import describe_problem as describe_problem
+    from pyswarm.orchestrator.event_messages import (
+        describe_problem as describe_problem,
+        short_task_name as short_task_name,
+    )
     from pyswarm.orchestrator.moves import successors as successors
     from pyswarm.orchestrator.reasons import sentence as sentence
     from pyswarm.orchestrator.rollout import Rollout as Rollout
@@ -243,7 +246,7 @@ else:
             "pyswarm.orchestrator.address_usage": "awaits_subnets",
             "pyswarm.orchestrator.autoscale": "Load Rule ScalingLimits by_cpu load_of",
             "pyswarm.orchestrator.depends_on": "awaited_services",
-            "pyswarm.orchestrator.event_messages": "describe_problem",
+            "pyswarm.orchestrator.event_messages": "describe_problem short_task_name",
             "pyswarm.orchestrator.moves": "successors",
             "pyswarm.orchestrator.reasons": "sentence",
             "pyswarm.orchestrator.rollout": "Rollout",

@@ -243,8 +243,9 @@ class DrainWatcher:
         if not tasks:
             return True
         stuck = _obstacles(view, node, tasks, self._make_scheduler)
+        names = {node.id: self._name}
         self._remaining = {
-            f"{task.service_name}.{task.slot or self._name}": stuck.get(task.id, "is about to stop")
+            core.short_task_name(task, names): stuck.get(task.id, "is about to stop")
             for task in tasks
         }
         if len(stuck) == len(tasks):

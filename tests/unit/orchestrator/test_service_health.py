@@ -32,11 +32,16 @@ async def crashing(task) -> int:
     return 1
 
 
+async def exiting(task) -> None:
+    await trio.sleep(10)
+
+
 class Executor(CallableExecutor):
     """Needs 20 s to pull the image `slow`, and never finishes pulling `huge`."""
 
     def __init__(self, name: str) -> None:
         images = {"web": web, "slow": web, "huge": web, "brief": brief, "crashing": crashing}
+        images["exiting"] = exiting
         super().__init__(images, checks={"never": lambda task: False}, own_thread=False)
 
     async def prepare(self, task, /) -> None:
@@ -180,6 +185,37 @@ async def test_a_crash_loop_is_unhealthy_even_without_a_task_history() -> None:
             await swarm.advance(13)
             assert "fail" in await swarm.problem()
             assert "fail" in await swarm.problem("global")
+
+
+@pytest.mark.parametrize("limit", [0, 1])
+async def test_every_kind_of_crash_loop_is_unhealthy_without_a_task_history(limit) -> None:
+    loops = {
+        "exits": {"image": "exiting"},
+        "global": {"image": "crashing", "mode": "global"},
+        "job": {"image": "crashing", "mode": "global-job"},
+    }
+    async with monitored() as swarm:
+        await swarm.cluster.update(task_history_retention_limit=limit)
+        for name, options in loops.items():
+            await swarm.create(name, restart_delay=1, **options)
+        await swarm.create("periodic", image="brief", restart_delay=1)
+        for _ in range(4):
+            await swarm.advance(13)
+            for name in loops:
+                assert "fail" in await swarm.problem(name)
+            assert await swarm.problem("periodic") == ""
+        await (await swarm.cluster.services.get("exits")).update(image="web")
+        await swarm.advance(5)
+        assert await swarm.problem("exits") == ""
+
+
+async def test_the_first_task_of_a_replicated_job_is_named_by_its_slot() -> None:
+    async with monitored() as swarm:
+        await swarm.create("job", image="huge", mode="replicated-job")
+        await swarm.create("each", image="huge", mode="global-job")
+        await swarm.advance(125)
+        assert (await swarm.problem("job")).startswith("job.0 has not started")
+        assert (await swarm.problem("each")).startswith("each.node-1 has not started")
 
 
 async def test_a_job_that_cannot_finish_is_unhealthy(tmp_path) -> None:
