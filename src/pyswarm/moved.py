@@ -262,6 +262,11 @@ NAMES = {
     "api.client.refusal": "docker.api.client.refusals.error_from_response",
     "api.client.uncovered": "docker.api.client.read_set.parts_to_fetch",
     "api.convert.Said": "docker.api.convert.parts.GoStruct",
+    "cli.demo.INTERRUPTED": "cli.demo.EXIT_INTERRUPTED",
+    "cli.demo.PATIENCE_S": "cli.demo.STEP_TIMEOUT_S",
+    "cli.demo.Story": "cli.demo.Demonstration",
+    "cli.demo.note_pids": "cli.demo.collect_pids",
+    "cli.demo.tell": "cli.demo.run_steps",
     "cluster.AddService": "sdk.AddService",
     "cluster.Blocked": "sdk.Blocked",
     "cluster.ChangeService": "sdk.ChangeService",
@@ -308,6 +313,7 @@ NAMES = {
     "runtime.storage.nodedisk.Remembered": "runtime.RecoveredState",
     "runtime.storage.protocol.Lasting": "storage.protocol.HasStorageId",
     "runtime.web.Page": "web.Dashboard",
+    "sim.checkers.check_twins": "invariants.state.check_rebuilt_reconcilers",
 }
 """Current names by their old ones, for names that were renamed or left their module."""
 

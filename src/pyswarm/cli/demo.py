@@ -12,7 +12,7 @@ import signal
 import sys
 import tempfile
 import threading
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
@@ -20,6 +20,7 @@ from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Cluster
 from pyswarm.ioutil.process_table import is_alive
 from pyswarm.model import Task, TaskState
+from pyswarm.moved import released_names
 from pyswarm.node.calls import HandOver
 from pyswarm.sdk import Blocked, Drain, Member
 from pyswarm.sdk.nodes import NodeHandle
@@ -57,6 +58,8 @@ class Demonstration:
         await self.networks_and_secrets()
         await self.what_if()
 
+    tell = run_steps  # the name in earlier releases
+
     async def create(self) -> ServiceHandle:
         """Start six real processes, spread evenly."""
         self.screen.step(1, "a service of 6 tasks, each an operating system process")
@@ -64,7 +67,7 @@ class Demonstration:
             "web", image="host", command=WEB, replicas=6, restart_delay=1.0
         )
         await self.converged(web)
-        await self.show_placement(web)
+        await self.show_places(web)
         return web
 
     async def kill_a_process(self, web: ServiceHandle) -> None:
@@ -93,7 +96,7 @@ class Demonstration:
         await self.until(lambda: self.are_elsewhere(web, lost), "its tasks run elsewhere")
         same = [task for task in await web.running() if task.id in before and is_alive(task.pid)]
         self.screen.say(f"{len(same)} processes on the other nodes ran on, untouched")
-        await self.show_placement(web)
+        await self.show_places(web)
         await self.converged(clock)
         await self.swarm.restart(name)
         await self.until(lambda: self.is_ready(name), f"{name} is back")
@@ -116,10 +119,10 @@ class Demonstration:
         await node.drain()
         await self.until(lambda: self.is_empty(node), "node-4 is empty")
         await self.converged(web)
-        await self.show_placement(web)
+        await self.show_places(web)
         await node.activate()
         await trio.sleep(1.0)
-        await self.show_placement(web)
+        await self.show_places(web)
         self.screen.say("nothing moves back: Swarm does not rebalance by itself")
 
     async def scale_and_update(self, web: ServiceHandle) -> None:
@@ -127,10 +130,10 @@ class Demonstration:
         self.screen.step(5, "scale to 9, down to 3, update with parallelism 2, roll back")
         await web.scale(9)
         await self.converged(web)
-        await self.show_placement(web)
+        await self.show_places(web)
         await web.scale(3)
         await self.converged(web)
-        await self.show_placement(web)
+        await self.show_places(web)
         await web.update(command=CLOCK, parallelism=2, monitor=1)
         await self.screen.watch(web)
         await self.converged(web)
@@ -146,7 +149,7 @@ class Demonstration:
             "agent", image="host", command=CLOCK, mode="global"
         )
         await self.converged(everywhere)
-        await self.show_placement(everywhere)
+        await self.show_places(everywhere)
         picky = await self.cluster.services.create(
             "fast", image="host", command=CLOCK, replicas=2, constraints=["node.labels.disk==ssd"]
         )
@@ -156,7 +159,7 @@ class Demonstration:
         await (await self.cluster.nodes.get("node-5")).label(disk="ssd")
         self.screen.say("label node-5 disk=ssd")
         await self.converged(picky)
-        await self.show_placement(picky)
+        await self.show_places(picky)
 
     async def networks_and_secrets(self) -> None:
         """Allocate subnets from the pools; give a task a config and a secret as files."""
@@ -208,7 +211,7 @@ class Demonstration:
                 await trio.sleep(0.05)
         raise AssertionError(f"{what}: not within {STEP_TIMEOUT_S:g} s")
 
-    async def show_placement(self, service: ServiceHandle) -> None:
+    async def show_places(self, service: ServiceHandle) -> None:
         """Show how many of its tasks run on each node."""
         nodes = {node.id: node.name for node in await self.cluster.nodes.list()}
         counts: dict[str, int] = {}
@@ -291,3 +294,7 @@ def run() -> None:
         screen.say(f"no process, no thread and no file is left; {screen.seconds:.1f} s in all")
     if interrupted:
         raise SystemExit(EXIT_INTERRUPTED)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

@@ -61,9 +61,9 @@ class Place:
 
     def at(self, key: str) -> Place:
         """Return the value under a key of this mapping."""
-        return self._below(f".{key}", cast("Mapping[str, object]", self.value)[key])
+        return self._child(f".{key}", cast("Mapping[str, object]", self.value)[key])
 
-    def _below(self, step: str, value: object) -> Place:
+    def _child(self, step: str, value: object) -> Place:
         return Place(value, self.file, f"{self.path}{step}" if self.path else step.lstrip("."))
 
     def fields(self, readers: Mapping[str, Callable[[Place], T]]) -> dict[str, T]:
@@ -88,7 +88,7 @@ class Place:
         """Return the elements of this list."""
         if not isinstance(self.value, Sequence) or isinstance(self.value, str | bytes):
             raise self.wrong("a list")
-        return [self._below(f"[{index}]", value) for index, value in enumerate(self.value)]
+        return [self._child(f"[{index}]", value) for index, value in enumerate(self.value)]
 
     def pairs(self) -> dict[str, Place]:
         """Return the values of this mapping, with any keys."""

@@ -516,7 +516,7 @@ async def ask_to_join(
 # -- restarting
 
 
-def reopen(settings: Settings, options: ReopenOptions) -> Prepare:
+def reopen(settings: Settings, how: ReopenOptions) -> Prepare:
     """Restart the node of the state directory."""
     check_has_state(settings.state)
 
@@ -524,20 +524,20 @@ def reopen(settings: Settings, options: ReopenOptions) -> Prepare:
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
             check_has_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, recovered = await reopen_disk(settings.state, options)
+        disk, recovered = await reopen_disk(settings.state, how)
         async with _CloseOnError(disk) as closing:
             check_has_node(settings.state_dir or "the storage", recovered.record is not None)
             assert recovered.record is not None
             if recovered.is_init_unfinished:
                 raise NoNodeHere(INIT_UNFINISHED, hint="create the swarm again with Cluster.init")
             restored = _with_former_addresses(
-                settings, disk, recovered.record, may_move=options.force_new_cluster
+                settings, disk, recovered.record, may_move=how.force_new_cluster
             )
             location = closing.location = _reserve_address(
                 restored, _preferred_address(restored, recovered.record)
             )
             await location.load_credentials(disk, recovered.record, recovered.log)
-            if options.force_new_cluster:
+            if how.force_new_cluster:
                 recovered = await make_new_cluster(disk, recovered, location.addr)
             return await _rebuild_node(restored, disk, recovered, location)
 
@@ -563,13 +563,13 @@ def check_has_node(state_dir: StateDir, has_node: bool) -> None:
         )
 
 
-def reopen_or_found(settings: Settings, swarm: Swarm, options: ReopenOptions) -> Prepare:
+def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Prepare:
     """Restart the node of the state directory, or create a new swarm if it holds none."""
     check_has_state(settings.state)
 
     async def prepare() -> PreparedNode:
         check_not_backup(settings.state_dir)
-        disk, recovered = await reopen_disk(settings.state, options)
+        disk, recovered = await reopen_disk(settings.state, how)
         if recovered.record is None or recovered.is_init_unfinished:
             await disk.aclose()
             return await init_swarm(settings, swarm)()

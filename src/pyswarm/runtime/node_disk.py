@@ -64,6 +64,8 @@ class RecoveredState:
         others = any(manager.node_id != record.identity.node_id for manager in record.managers)
         return not others and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)
 
+    is_unfounded = is_init_unfinished  # the name in earlier releases
+
 
 class Disk:
     """One node's state. Writes are queued and done in order, on the directory's own thread."""

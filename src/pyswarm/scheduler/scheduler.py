@@ -172,7 +172,8 @@ class Scheduler(Contention):
         reservations = self.reservations
         if reservations.owners:
             reservations.update_nodes()
-        jobs, self.ended_jobs = self.ended_jobs, []
+        jobs = self.ended_jobs.copy()
+        self.ended_jobs.clear()
         if jobs and not is_repeated and self._are_only_change(jobs):
             self._wake_after_jobs()
             return []

@@ -74,6 +74,7 @@ class Swarm:
                 host.init(listen_addr=addr)
                 connection = Cluster.connect(f"unix://{state}/control.sock")
                 self.cluster = self.stack.enter_context(connection)
+                eventually(self.has_dashboard)  # it starts after the node
             else:
                 host.join(["10.99.0.1:2377"], self.cluster.join_token(role), listen_addr=addr)
 
@@ -93,6 +94,11 @@ class Swarm:
     def get(self, url: str, timeout: float = WAIT_S):
         with self.on(1):
             return build_opener(ProxyHandler({})).open(url, timeout=timeout)
+
+    def has_dashboard(self) -> bool:
+        with suppress(OSError), self.get("http://127.0.0.1:8090/metrics"):
+            return True
+        return False
 
     def is_serving(self) -> bool:
         with suppress(OSError), self.get("http://10.99.0.1:8080/group", timeout=1) as answer:

@@ -67,7 +67,7 @@ class ContainerAttachment(ContainerExecution):
         self._stream, self._frames = stream, FrameSplitter(is_raw=self._command.tty)
         self._ready.extend(self._frames.feed(ahead) if ahead else ())
 
-    async def _wait_exit(self) -> bool:
+    async def _wait_exit_code(self) -> bool:
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
         pauses, settled_at = backoffs(POLL_FIRST_S, POLL_MAX_S), trio.current_time() + EXIT_WAIT_S
