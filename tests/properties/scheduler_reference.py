@@ -108,7 +108,8 @@ class Reference:
 
     def is_avoided(self, node: Node, text: str, task: Task, other: Task) -> bool:
         """Whether a constraint of ``other``, which is on the node, ends to hold with ``task``."""
-        beside = [one for one in self.on(node) if one.service_id != other.service_id]
+        staying = [one for one in self.on(node) if one.desired_state <= TaskState.COMPLETE]
+        beside = [one for one in staying if one.service_id != other.service_id]
         newcomer = replace(task, desired_state=TaskState.SHUTDOWN)  # present, and no more
         return self.holds(node, text, other, beside) and not self.holds(
             node, text, other, [*beside, newcomer]

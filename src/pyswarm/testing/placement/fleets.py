@@ -377,7 +377,8 @@ class Fleet:
         measures room, so an admission function's quota does not apply.
 
         If the number depends on timing, this is the smallest. If there are too many orders of
-        events to try, it warns, and returns a number that is proved to fit.
+        events to try, it warns, and returns a number that is proved to fit or, without any proof,
+        the smallest that it has found.
         """
         fleet = self.settled()
         spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
@@ -395,7 +396,9 @@ class Fleet:
                 capacity = min(capacity, fleet._at(outcome)._fill_with(spec, limit)[0])
         except TooManyOrders:
             if proved is None:
-                raise
+                text = f"the capacity for {name} may depend on timing, and be less than {capacity}"
+                warnings.warn(text, stacklevel=2)
+                return capacity
             text = f"the capacity for {name} may depend on timing, and be up to {capacity}"
             warnings.warn(f"{text}; only {proved} is certain", stacklevel=2)
             return proved

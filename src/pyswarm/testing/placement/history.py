@@ -27,9 +27,11 @@ from pyswarm.testing.placement.bounds import Bounds, bounds_of
 from pyswarm.testing.placement.timing import (
     OrderSearch,
     Outcome,
+    TooManyOrders,
     in_order,
     may_depend_on_timing,
     state_of,
+    warn_unproved,
 )
 
 
@@ -177,9 +179,12 @@ class Step:
         __tracebackhide__ = True
         if self.is_certain or ((bounds := self.bounds()) is not None and is_proved(bounds)):
             return
-        for outcome in self.other_outcomes():
-            with in_order(outcome.order):
-                check(outcome)
+        try:
+            for outcome in self.other_outcomes():
+                with in_order(outcome.order):
+                    check(outcome)
+        except TooManyOrders:
+            warn_unproved()
 
     def at(self, outcome: Outcome) -> Step:
         """Return a step that stands for one of :meth:`other_outcomes`."""

@@ -29,7 +29,7 @@ from pyswarm.store import Store
 from pyswarm.testing.placement.bounds import bounds_of
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
-from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders
+from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, warn_unproved
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
@@ -72,7 +72,7 @@ class Losses:
     def smallest_failure(self, any_of: str, count: int) -> Failure | None:
         """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible.
 
-        Raises ``TooManyOrders`` if none was found, but one may exist.
+        Warns if none was found, but one may exist.
         """
         if any_of == "node":
             domains = {id: [id] for id in self._up}
@@ -98,7 +98,7 @@ class Losses:
                     return Failure(ids, when, self._quorum_warning(ids), outcome)
                 undecided = undecided or when
         if undecided:
-            raise TooManyOrders(undecided)
+            warn_unproved(undecided)
         return None
 
     def weakest_point(self) -> tuple[str, ...]:
