@@ -167,7 +167,7 @@ def _competes(task: Task, shape: Shape) -> bool:
         or (needs.memory_bytes and held.memory_bytes)
         or (needs.generic and task.assigned_generic)
         or (needs.ports and task.endpoint)
-        or needs.neighbour_rules
+        or needs.party
     )
 
 

@@ -276,9 +276,7 @@ class Contention(GroupPlacement):
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task has found nothing, if tasks of other services cannot either."""
-        is_typical = not (
-            task.node_id or is_job(task) or group.counts or group.shape.neighbour_rules
-        )
+        is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
         if is_typical and self._is_plain(group) and not self._has_plugins:
             self._refused[group.shape, group.policy.priority] = self.freed.end, task.created_at
 

@@ -180,7 +180,7 @@ class ConstraintFilter(ShapeFilter):
     name = "constraints"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
-        return shape.meets_constraints if shape.needs.constraints or shape.neighbour_rules else None
+        return shape.meets_constraints if shape.needs.constraints or shape.party else None
 
     def explain(self, nodes: int) -> str:
         return counted("scheduling constraints not satisfied on {}", nodes)
@@ -196,14 +196,14 @@ class ConstraintFilter(ShapeFilter):
 
     @staticmethod
     def _neighbours(node: NodeInfo, group: TaskGroup) -> Iterator[str]:
-        neighbour_rules, tasks = group.shape.neighbour_rules, node.tasks.values()
-        if neighbour_rules is None:
+        party, tasks = group.shape.party, node.tasks.values()
+        if party is None:
             return
-        for constraint in neighbour_rules.unmet(node.node, tasks):
-            names = ", ".join(neighbour_rules.sees(tasks).present) or "no other service"
+        for constraint in party.unmet(node.node, tasks):
+            names = ", ".join(party.sees(tasks).present) or "no other service"
             yield f"needs {constraint}, {node.name} has {names}"
-        if (other := neighbour_rules.avoided_by(node.node, tasks)) is not None:
-            yield f"{node.name} has {other.name}, which must not be beside {neighbour_rules.name}"
+        if (other := party.avoided_by(node.node, tasks)) is not None:
+            yield f"{node.name} has {other.name}, which must not be beside {party.name}"
 
 
 class PlatformFilter(ShapeFilter):

@@ -296,7 +296,7 @@ class GroupPlacement(Rankings):
             self._has_plugins
             or group.max_replicas
             or shape.node_constraints
-            or shape.neighbour_rules
+            or shape.party
             or shape.needs.ports
         )
         key = (shape, tells_twins_apart, self._demand())

@@ -219,8 +219,8 @@ class Scheduler(Contention):
                 self.make_due(keeper)
         for info in freed if self.preassigned else ():
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
-        due_rules = (one.shape.needs.neighbour_rules for one in self.due.values())
-        if self.on_neighbours and (self.preassigned_due or any(due_rules)):
+        is_party_due = (one.shape.needs.party for one in self.due.values())
+        if self.on_neighbours and (self.preassigned_due or any(is_party_due)):
             self._wake_neighbours()
         self._enqueue()
         return freed
@@ -316,7 +316,7 @@ class Scheduler(Contention):
         """Queue the pending groups that a due one may let fit. They then have their turn by their
         age, as in a new scheduler, and not after all younger ones."""
         for shape, pending in self.pending.items():
-            if shape.needs.neighbour_rules is not None:
+            if shape.needs.party is not None:
                 for group in pending.groups.values():
                     self.make_due(group)
 

@@ -67,7 +67,7 @@ class Needs:
     memory_bytes: int = 0
     generic: tuple[GenericResource, ...] = ()
     ports: tuple[Port, ...] = ()
-    neighbour_rules: ConstrainedService | None = None
+    party: ConstrainedService | None = None
     """The service, if it has constraints on neighbours or is named in theirs."""
     tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
 
@@ -179,7 +179,7 @@ class Shape:
         "excluded",
         "needs",
         "node_constraints",
-        "neighbour_rules",
+        "party",
         "tests",
     )
 
@@ -199,13 +199,9 @@ class Shape:
         """The constraints on id, host name or address of a single node."""
         # Nodes may offer named resources, but Swarm lets tasks reserve numbers only.
         self.discrete: bool = not any(need.names for need in needs.generic)
-        self.neighbour_rules: ConstrainedService | None = needs.neighbour_rules
+        self.party: ConstrainedService | None = needs.party
         self.dynamic: bool = bool(
-            needs.nano_cpus
-            or needs.memory_bytes
-            or needs.generic
-            or needs.ports
-            or needs.neighbour_rules
+            needs.nano_cpus or needs.memory_bytes or needs.generic or needs.ports or needs.party
         )
         """Whether placing a task on a node can make it unfit for this shape."""
         self.classes: dict[int, int] = {}
@@ -282,9 +278,7 @@ class Shape:
 
     def neighbours_fit(self, info: NodeInfo) -> bool:
         """Return whether the task may be placed beside those on the node."""
-        return self.neighbour_rules is None or self.neighbour_rules.fits(
-            info.node, info.tasks.values()
-        )
+        return self.party is None or self.party.fits(info.node, info.tasks.values())
 
     def fits(self, info: NodeInfo) -> bool:
         """Return whether an admitted node can take one more such task."""

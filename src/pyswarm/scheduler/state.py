@@ -632,7 +632,7 @@ class ClusterState:
         if needs.constraints:
             self._note_neighbours(task)
         if self.on_neighbours:
-            needs = self._with_neighbour_rules(task, needs)
+            needs = self._with_party(task, needs)
         if needs is NO_NEEDS:
             return self.plain
         shape = self.shapes.get(needs)
@@ -670,11 +670,11 @@ class ClusterState:
             return needs
         return attrs.evolve(needs, constraints=needs.constraints + pinned, tolerations=tolerations)
 
-    def _with_neighbour_rules(self, task: Task, needs: Needs) -> Needs:
+    def _with_party(self, task: Task, needs: Needs) -> Needs:
         """Add the service to the needs if it constrains neighbours or is named by them."""
         name = task.service_name or task.service_id
         if on_neighbours(needs.constraints) or any(
             may_mean(constraints, name) for constraints in self.on_neighbours
         ):
-            return attrs.evolve(needs, neighbour_rules=ConstrainedService.of(task))
+            return attrs.evolve(needs, party=ConstrainedService.of(task))
         return needs

@@ -19,7 +19,7 @@ LOG_FACTOR = 16
 changed again since, so reading a long log is still much cheaper than scoring all nodes again."""
 
 
-def _equivalence_key(info: NodeInfo) -> Hashable:
+def _likeness(info: NodeInfo) -> Hashable:
     offer = info.offer
     return (
         (info.class_id, info.ready, offer.nano_cpus, offer.memory_bytes),
@@ -31,14 +31,14 @@ def _equivalence_key(info: NodeInfo) -> Hashable:
 class Twins:
     """The first node of each set of twins, and a log of the changes among these nodes."""
 
-    __slots__ = ("first", "_with_free", "changes", "_sets", "_keys", "_position")
+    __slots__ = ("first", "_with_free", "changes", "_sets", "_likenesses", "_position")
 
     def __init__(self) -> None:
         self.first: dict[int, NodeInfo] = {}
         self._with_free: dict[str, dict[int, NodeInfo]] = {}  # by kind of generic resource
         self.changes: ChangeLog = ChangeLog()
         self._sets: dict[Hashable, list[int]] = {}  # the indexes of twins, in ascending order
-        self._keys: dict[int, Hashable] = {}
+        self._likenesses: dict[int, Hashable] = {}
         self._position = -1
 
     def candidates(self, needs: Needs) -> Mapping[int, NodeInfo]:
@@ -53,13 +53,13 @@ class Twins:
         self._position = load_changed.end
         touched: dict[Hashable, None] = {}
         for index in range(len(nodes)) if changed is None else changed:
-            if (old := self._keys.pop(index, None)) is not None:
+            if (old := self._likenesses.pop(index, None)) is not None:
                 twins = self._sets[old]
                 del twins[bisect_left(twins, index)]
                 touched[old] = None
                 self._demote(index)
             if (info := nodes[index]) is not None:
-                new = self._keys[index] = _equivalence_key(info)
+                new = self._likenesses[index] = _likeness(info)
                 twins = self._sets.setdefault(new, [])
                 if twins and index < twins[0]:
                     self._demote(twins[0])
@@ -74,7 +74,7 @@ class Twins:
                     if units.largest_share:
                         self._with_free.setdefault(kind, {})[info.index] = info
                 self.changes.append(info.index)
-        self.changes.trim(LOG_FACTOR * len(self._keys))
+        self.changes.trim(LOG_FACTOR * len(self._likenesses))
 
     def _demote(self, index: int) -> None:
         if self.first.pop(index, None) is not None:

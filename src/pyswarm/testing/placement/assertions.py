@@ -159,7 +159,7 @@ def assert_spread(
         balance = balance_of(bounds)
         counts = [balance.count(service, ids) for ids in parts.values() if ids & usable]
         # With constraints on neighbours, no node may be usable in the end.
-        if not counts or (template.group.shape.neighbour_rules and not one.nodes <= template.nodes):
+        if not counts or (template.group.shape.party and not one.nodes <= template.nodes):
             return False
         return len(counts) == 1 or max(n for _, n in counts) - min(n for n, _ in counts) <= within
 

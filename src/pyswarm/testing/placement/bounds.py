@@ -239,7 +239,7 @@ class Bounds:
                 _require(previous and not one.service.after)
                 assert previous is not None
                 _require(previous.group.max_replicas == demand.group.max_replicas)
-                _require(previous.group.shape.neighbour_rules == demand.group.shape.neighbour_rules)
+                _require(previous.group.shape.party == demand.group.shape.party)
                 larger = dict(sorted([*previous.size, *demand.size], key=lambda item: item[1]))
                 nodes = demand.nodes if is_pinned(one.service) else demand.nodes | one.hosts
                 demand = Demand(demand.group, nodes, frozenset(larger.items()))
@@ -268,7 +268,7 @@ class Bounds:
             update.order is UpdateOrder.STOP_FIRST
             and all(amount <= kept.get(resource, 0) for resource, amount in demand.size)
             and new.hosts <= demand.nodes
-            and demand.group.shape.neighbour_rules is None
+            and demand.group.shape.party is None
             and (not demand.group.max_replicas or update.parallelism == 1)
         )
 
@@ -458,7 +458,7 @@ class Bounds:
             return False
         needs = template.group.shape.needs
         has_resources = needs.nano_cpus or needs.memory_bytes or needs.generic
-        causes = (has_resources, needs.ports, needs.neighbour_rules, template.group.max_replicas)
+        causes = (has_resources, needs.ports, needs.party, template.group.max_replicas)
         return sum(map(bool, causes)) <= 1
 
     def survives(self, lost: Collection[str]) -> bool:
