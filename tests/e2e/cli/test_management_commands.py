@@ -145,8 +145,8 @@ async def test_a_service_is_broken_explained_and_rolled_back() -> None:
         cause, output, *rest = (await run("explain web")).stdout.splitlines()
         assert "failed on pyswarm: the program ended with exit code 1" in cause
         assert output == "  | no database\\x1b[2J"
-        assert "tasks of the service" not in "".join(rest)
-        assert "tasks of the service" in (await run("explain --rank web")).stdout
+        assert " of the service" not in "".join(rest)
+        assert "1 task of the service" in (await run("explain --rank web")).stdout
         await run("status --check", 1)
         await run("service rollback web")
         (web,) = await data("service inspect web")
