@@ -4,6 +4,7 @@ restarts of its node: no state ever goes back, and in the end the leader knows e
 from __future__ import annotations
 
 import attrs
+import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm.agent import (
@@ -218,6 +219,7 @@ class Line:
         )
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(seed=st.integers(0, 2**32))
 def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:

@@ -119,6 +119,7 @@ def check(first, steps):
         twins.compare()
 
 
+@pytest.mark.long
 @settings(max_examples=12, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=3, max_size=6))
 def test_fleet_placement_matches_a_simulated_swarm(first, steps):

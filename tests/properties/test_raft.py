@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgpack
+import pytest
 from hypothesis import given, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -283,6 +284,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.integers(0, 13), st.lists(values, max_size=13))
 def test_well_formed_but_invalid_messages_are_rejected(code: int, fields: list[object]) -> None:
     try:

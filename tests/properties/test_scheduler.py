@@ -343,6 +343,7 @@ def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> No
     assert [one.new.id for one in scheduler.schedule(NOW) if one.placed] == ["cache", "web"]
 
 
+@pytest.mark.long
 @settings(max_examples=30)
 @given(st.data(), st.integers(1, 3))
 def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -> None:

@@ -79,6 +79,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=250, deadline=None)
 @given(st.dictionaries(st.sampled_from(sorted(ChangeForms.__annotations__)), ANYTHING, max_size=2))
 def test_invalid_changes_raise_typed_errors(forms: dict[str, Any]) -> None:

@@ -328,6 +328,7 @@ def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:
     world.commit(restore=True)
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(
     st.lists(st.tuples(st.integers(0, 8), st.integers(0, 200)), min_size=10, max_size=20),

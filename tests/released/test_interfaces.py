@@ -10,6 +10,7 @@ from released.interfaces import command_lines, misread, unanswered, unknown, ver
 from released.promise import differences, tree
 
 
+@pytest.mark.long
 def test_recorded_command_lines_are_still_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYSWARM_CONTROL", "control.sock")  # which swarm some commands ask
     lines = list(command_lines())

@@ -143,6 +143,7 @@ async def test_stored_objects_locks_and_policies_keep_working(stored: Path) -> N
             assert [task.node_id for task in outcome.tasks] == [worker.node_id]
 
 
+@pytest.mark.long
 async def test_stored_replicas_rejoin_their_swarm(stored: Path) -> None:
     """The replicas find each other again, and do not found a new swarm."""
     if not (stored / "formed-0").exists():

@@ -7,6 +7,7 @@ import pytest
 from pyswarm.sim import Simulation
 
 
+@pytest.mark.long
 @pytest.mark.seeds("seed", range(2))
 def test_capacity_workload_has_no_violations(seed: int) -> None:
     assert Simulation(seed, workload="capacity").run(30.0).violations == ()

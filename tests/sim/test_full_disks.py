@@ -167,6 +167,7 @@ def found(seeds: range = range(3)) -> set[str]:
     return seen
 
 
+@pytest.mark.long
 def test_acknowledging_before_persisting_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     write = Manager._write
 

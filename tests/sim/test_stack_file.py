@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from pyswarm.cli.stack import production_of
 from pyswarm.sim import Simulation
 
@@ -24,6 +26,7 @@ x-nodes: {one: {zone: a}, two: {zone: b, disk: ssd}}
 """
 
 
+@pytest.mark.long
 def test_stack_file_survives_faults_or_reports_unplaceable_tasks(tmp_path: Path) -> None:
     file = tmp_path / "swarm.yml"
     lost = "no suitable node (scheduling constraints not satisfied on 5 nodes)"

@@ -81,6 +81,7 @@ def test_same_seed_gives_the_same_history_under_any_hash_seed() -> None:
     assert stories[0]["digest"] != run(seeds=2, first=42, seconds=20.0)["digest"]
 
 
+@pytest.mark.long
 def test_recorded_node_replays_identically() -> None:
     simulation = Simulation(7, managers=3, workers=2, records=True)
     assert not simulation.run(20.0).violations

@@ -18,6 +18,7 @@ SEEDS = 4
 CHUNK = 2
 
 
+@pytest.mark.long
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_timer_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="timers", seconds=40.0)

@@ -55,6 +55,7 @@ def run(line: str, **env: str) -> Result:
     return CliRunner().invoke(pyswarm, line.split(), env=env)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("socket", ["control.sock", "docker.sock"])
 def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_path: Path) -> None:
     def say(line: str) -> Any:

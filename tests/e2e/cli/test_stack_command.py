@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 import trio
 from click.testing import CliRunner, Result
 
@@ -53,6 +54,7 @@ async def command(folder: Path) -> AsyncIterator[Command]:
         yield Command(folder)
 
 
+@pytest.mark.long
 async def test_stack_is_deployed_inspected_and_removed(tmp_path: Path) -> None:
     source = ("-c", "$DIR/stack.yml", "shop")
     async with command(tmp_path) as stack:
@@ -104,6 +106,7 @@ async def test_failed_deployment_is_rolled_back(tmp_path: Path) -> None:
         assert same.exit_code == 0, same.stdout
 
 
+@pytest.mark.long
 async def test_rollback_removes_a_new_service_and_restores_a_removed_one(tmp_path: Path) -> None:
     async with command(tmp_path) as stack:
         await stack("deploy", "--detach", "-c", "$DIR/stack.yml", "shop")

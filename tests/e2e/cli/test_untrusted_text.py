@@ -51,6 +51,7 @@ async def talk(task) -> None:
     task.log(TEXT)
 
 
+@pytest.mark.long
 async def test_swarm_commands_escape_untrusted_text(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     config = HostConfig(

@@ -56,6 +56,7 @@ async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
     return found
 
 
+@pytest.mark.long
 async def test_three_replicas_share_one_published_port_on_one_host() -> None:
     [port] = free_ports(1, "127.0.0.31")
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", SERVER))})
@@ -152,6 +153,7 @@ async def ask_large(host: str, port: int, said: bytes) -> bytes:
     return bytes(heard)
 
 
+@pytest.mark.long
 async def test_a_port_answers_on_nodes_without_a_task() -> None:
     hosts = ["127.0.0.33", "127.0.0.34", "127.0.0.35"]
     [port] = free_ports(1, hosts[0])

@@ -92,6 +92,7 @@ def handshakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return opened
 
 
+@pytest.mark.long
 async def test_concurrent_clients_share_one_handshake(handshakes: list[str]) -> None:
     async with served() as at:
         with connected(at, 300) as clients:

@@ -78,6 +78,7 @@ class Clients:
                 self.heard.append(await ask(host, self.port))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 async def test_no_request_fails_while_a_service_is_updated(order: str) -> None:
     [port] = free_ports(1, HOSTS[0])

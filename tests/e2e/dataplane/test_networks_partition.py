@@ -121,6 +121,7 @@ def test_partitioned_host_routes_only_to_reachable_tasks(tmp_path: Path) -> None
                 node.wait(WAIT_S)
 
 
+@pytest.mark.long
 async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplog) -> None:
     monkeypatch.delenv("PYSWARM_HOST_NETWORK")
     monkeypatch.setattr(task_networks, "PING_INTERVAL_S", 0.02)

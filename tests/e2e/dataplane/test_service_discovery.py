@@ -79,6 +79,7 @@ async def said(cluster: Cluster, image: str, port: int, **more: Any) -> list[str
     return [str(line) async for line in task.logs()]
 
 
+@pytest.mark.long
 async def test_task_finds_another_service_by_name() -> None:
     async with with_db("127.0.0.61") as (cluster, name, port):
         assert await said(cluster, "by-files", port) == [name]
@@ -86,6 +87,7 @@ async def test_task_finds_another_service_by_name() -> None:
             assert await said(cluster, "by-name", port) == [f"{name} db"]
 
 
+@pytest.mark.long
 async def test_a_task_finds_another_on_another_node() -> None:
     """Its program listens at its own address, so that both nodes can be on one host."""
     here, there = "127.0.0.62", "127.0.0.63"

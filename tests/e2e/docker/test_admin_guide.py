@@ -42,6 +42,7 @@ def tells(cli: Cli, service: str, *wanted: str) -> None:
     cli.until("n2", f"service logs --raw {task}", lambda text: text.splitlines() == expected)
 
 
+@pytest.mark.long
 def test_configs_are_replaced(cli: Cli) -> None:
     cli("n2", "config create site.conf -", "one")
     reader = f"busybox sh -c {FILES.format('CONFIG')}"

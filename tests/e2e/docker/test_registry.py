@@ -41,6 +41,7 @@ pytestmark = pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)
 LIST = "application/vnd.docker.distribution.manifest.list.v2+json"
 
 
+@pytest.mark.long
 async def test_tags_are_resolved(tmp_path: Path) -> None:
     client = RegistryClient()
     async with registry(tmp_path) as host:
@@ -66,6 +67,7 @@ async def test_tags_are_resolved(tmp_path: Path) -> None:
         await client.resolve(image)
 
 
+@pytest.mark.long
 async def test_a_service_keeps_its_digest_until_its_image_is_set(tmp_path: Path) -> None:
     async with registry(tmp_path) as host, one_node() as cluster:
         first = await push(host, "app", "1", "one")
@@ -189,6 +191,7 @@ async def guarded(directory: Path) -> AsyncIterator[tuple[str, TokenServer]]:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_registry_token_authentication_works(tmp_path: Path) -> None:
     client = RegistryClient()
     async with guarded(tmp_path) as (host, tokens):
@@ -203,6 +206,7 @@ async def test_registry_token_authentication_works(tmp_path: Path) -> None:
         assert tokens.seen[-1].startswith("Basic ")
 
 
+@pytest.mark.long
 async def test_identity_and_registry_tokens_are_accepted(tmp_path: Path) -> None:
     client = RegistryClient()
     async with guarded(tmp_path) as (host, tokens):
@@ -225,6 +229,7 @@ async def test_identity_and_registry_tokens_are_accepted(tmp_path: Path) -> None
 HTPASSWD = "u:$2b$04$abcdefghijklmnopqrstuufznL8bkzdtHwLhca4To/v9Lo9bA7fR6\n"
 
 
+@pytest.mark.long
 async def test_registry_basic_authentication_works(tmp_path: Path) -> None:
     client = RegistryClient()
     known = tmp_path / "known"

@@ -22,6 +22,7 @@ def _run(name: str, *args: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
+@pytest.mark.long
 def test_custom_orchestrator_keeps_services_running() -> None:
     command = [sys.executable, "-u", str(EXAMPLES / "own_orchestrator.py"), "100"]
     wanted = {f"steady.{slot}" for slot in (1, 2, 3, 4)}

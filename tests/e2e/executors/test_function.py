@@ -169,6 +169,7 @@ async def test_a_log_is_bounded() -> None:
         assert (len(lines), lines[0]) == (LOG_LINES_MAX, "5")
 
 
+@pytest.mark.long
 async def test_thousand_tasks_start_and_stop() -> None:
     async def function(task: TaskContext) -> int:
         await trio.sleep_forever()

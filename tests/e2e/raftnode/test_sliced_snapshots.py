@@ -98,6 +98,7 @@ async def lagging(swarm: Group) -> tuple[RaftNode, RaftNode, int]:
     return leader, other, away.replica.id
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_peers_are_answered_while_a_snapshot_is_restored(clock) -> None:
     machine = lambda: Slices(lambda: clock.jump(SLICE_SECONDS))  # noqa: E731
@@ -183,6 +184,7 @@ def held_slices(pause: Callable[[], None] = lambda: None) -> Slices:
     return machine
 
 
+@pytest.mark.long
 def test_member_restarts_after_a_crash_during_a_sliced_snapshot(tmp_path) -> None:
     clock = MockClock(autojump_threshold=0)  # it runs away while the disk's thread is at work
     trio.run(crash_in_the_middle, tmp_path, clock, clock=clock)
@@ -217,6 +219,7 @@ async def crash_in_the_middle(tmp_path: Path, clock: MockClock) -> None:
             await directory.aclose()
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_state_machine_error_in_a_slice_stops_the_member(clock) -> None:
     class Failing(Slices):

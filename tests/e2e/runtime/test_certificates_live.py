@@ -47,6 +47,7 @@ def credentials(cluster: Cluster) -> Any:
     return endpoint.credentials
 
 
+@pytest.mark.long
 async def test_root_rotation_completes_with_managers_and_a_worker(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         founder = await stack.enter_async_context(founded())

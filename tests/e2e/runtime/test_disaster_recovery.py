@@ -29,6 +29,7 @@ async def are_ready(cluster: Cluster, node_ids: list[str]) -> bool:
     return all(node.state is NodeState.READY for node in nodes)
 
 
+@pytest.mark.long
 async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: Path) -> None:
     """Management is refused with numbers while tasks run on; then one manager begins anew."""
     async with LocalSwarm(3, 2, images=IMAGES, state_dir=tmp_path, heartbeat_period=5.0) as swarm:

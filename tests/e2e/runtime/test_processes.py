@@ -158,6 +158,7 @@ async def test_all_processes_die_at_once_and_start_again(tmp_path: Path) -> None
         await until(partial(runs_within, again[2], "web", everyone), 2 * WAIT_S)
 
 
+@pytest.mark.long
 async def test_death_of_a_worker_process_is_detected(tmp_path: Path) -> None:
     async with founded(tmp_path) as founder:
         await founder.update(heartbeat_period=1.0)

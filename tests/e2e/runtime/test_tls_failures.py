@@ -72,6 +72,7 @@ async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
 # -- joining
 
 
+@pytest.mark.long
 async def test_joins_during_a_leader_change_create_one_node_each() -> None:
     """Whoever asks in the gap is a member in the end, and there is one node for each."""
     async with managers(None, None, None) as (leader, second, third):
@@ -189,6 +190,7 @@ async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
         await leader.configs.create("still-served", b"x")
 
 
+@pytest.mark.long
 async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: Path) -> None:
     """Neither as it was left, nor a copy from when it was a manager: its certificate is refused,
     and its vote counts nowhere."""

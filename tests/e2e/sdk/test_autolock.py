@@ -91,6 +91,7 @@ async def test_autolock_can_be_enabled_rotated_and_disabled(tmp_path: Path) -> N
     await refused(tmp_path, StorageLocked)
 
 
+@pytest.mark.long
 async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> None:
     """The running managers' disks follow; one that was down opens with the key of its last run."""
 

@@ -406,6 +406,7 @@ async def test_a_requeue_without_a_delay_does_not_spin(cluster, databases) -> No
 # -- back-off
 
 
+@pytest.mark.long
 @with_cluster
 async def test_a_failed_task_ends_a_back_off_that_own_writes_do_not(cluster, databases) -> None:
     times = []
@@ -434,6 +435,7 @@ class Team:
     databases: list[str]
 
 
+@pytest.mark.long
 @with_cluster
 async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, databases) -> None:
     calls = []

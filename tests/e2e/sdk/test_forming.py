@@ -86,6 +86,7 @@ async def until_voters(cluster: Cluster, count: int) -> set[str]:
     return voters
 
 
+@pytest.mark.long
 async def test_replicas_form_one_swarm_and_replace_a_lost_disk(tmp_path: Path) -> None:
     async with replicas(tmp_path, 4) as group:
         await group.start(3, 1, 0, 2, managers=3)
@@ -169,6 +170,7 @@ async def test_a_deployment_and_scaling_down_to_one_keep_the_swarm(
             assert (await recovered.configs.get("setting")).name == "setting"
 
 
+@pytest.mark.long
 async def test_listed_replicas_can_start_one_by_one_and_a_removed_one_joins_again(
     tmp_path: Path,
 ) -> None:
@@ -239,6 +241,7 @@ async def test_a_majority_without_state_waits_for_the_last_peer(
         assert not group.running
 
 
+@pytest.mark.long
 async def test_each_misconfiguration_has_its_own_error(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         first, second, third = group.addrs

@@ -319,6 +319,7 @@ for number in range(int(sys.argv[1])):
 """
 
 
+@pytest.mark.long
 def test_a_short_stream_arrives_whole_beside_one_that_is_truncated(cluster) -> None:
     done = cluster.run([sys.executable, "-c", FLOOD, "450"])
     assert (done.stdout, done.stdout_truncated) == ("the answer\n", False)
@@ -333,6 +334,7 @@ def test_a_result_says_whether_its_own_log_limit_was_reached(cluster, lines, is_
     assert (done.stdout, done.stdout_truncated) == ("" if is_cut else "the answer\n", is_cut)
 
 
+@pytest.mark.long
 async def test_a_function_task_keeps_more_output_for_run_than_for_logs() -> None:
     async def talk(task) -> None:
         task.log("the answer")

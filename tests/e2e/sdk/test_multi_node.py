@@ -246,6 +246,7 @@ async def test_a_node_that_is_removed_by_force_stops() -> None:
             assert await swarm["node-3"].wait_stopped() == "removed"
 
 
+@pytest.mark.long
 async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
     """All nodes stop and start from their directories: identities, services and secrets stay."""
     async with local_swarm(3, 1, state_dir=tmp_path) as swarm:

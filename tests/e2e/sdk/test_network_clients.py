@@ -128,6 +128,7 @@ async def test_asyncio_and_blocking_programs_connect(tmp_path):
         assert await trio.to_thread.run_sync(from_thread, url) == Counter(1)
 
 
+@pytest.mark.long
 async def test_no_call_fails_while_the_serving_replicas_stop_and_crash(tmp_path):
     async with running(tmp_path, 3) as swarm, connect(*swarm.addrs) as client:
         counters, created = client.objects(Counter), []
@@ -266,6 +267,7 @@ async def test_a_server_without_the_secret_gets_no_call():
     assert received == [None]
 
 
+@pytest.mark.long
 async def test_peers_without_the_secret_get_nothing_and_keep_no_client_out(tmp_path):
     async with running(tmp_path, 1) as swarm, AsyncExitStack() as stack:
         for frame in ([MAGIC, VERSION], [bytes(2000)]):
@@ -360,6 +362,7 @@ async def run_python(*args, **environment):
     return done.returncode, (done.stdout + done.stderr).decode()
 
 
+@pytest.mark.long
 async def test_a_client_loads_none_of_the_nodes_code(tmp_path):
     async with running(tmp_path, 1) as swarm:
         url = f"pyswarm://{swarm.addrs[0]}"

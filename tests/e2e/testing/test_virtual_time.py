@@ -257,6 +257,7 @@ def test_the_example_tests_the_database_operator_in_twenty_lines():
     subprocess.run([sys.executable, "-m", "pytest", *options, example], check=True)
 
 
+@pytest.mark.long
 def test_controllers_and_filters_repeat_for_a_seed():
     operator = runpy.run_path(str(EXAMPLES / "database_operator.py"))
 

@@ -167,6 +167,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("forked", [(), ("fork",)], ids=["alone", "forked"])
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 async def test_no_task_survives_its_node(number: int, forked: tuple[str, ...]) -> None:
@@ -231,6 +232,7 @@ def host(*command: str, **fields: object) -> ContainerSpec:
     return ContainerSpec(image="host", command=command, **fields)  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 async def test_program_that_cannot_start_fails_with_dockers_message(tmp_path: Path) -> None:
     plain, broken = tmp_path / "plain", tmp_path / "broken"
     plain.write_text("not a program")
@@ -515,6 +517,7 @@ async def test_stats_include_child_processes() -> None:
         assert usage.memory_bytes > 0
 
 
+@pytest.mark.long
 async def test_many_tasks_run_concurrently() -> None:
     async with open_bench() as bench, trio.open_nursery() as nursery:
         for _ in range(30):

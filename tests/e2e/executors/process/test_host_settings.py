@@ -51,6 +51,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.long
 def test_inherited_settings_have_no_effect() -> None:
     env = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     done = subprocess.run(

@@ -109,6 +109,7 @@ async def test_a_root_node_uses_a_mount_namespace() -> None:
     assert "keys" in await seen(sys.executable, mounts_state=True)
 
 
+@pytest.mark.long
 def test_an_ordinary_user_gets_a_user_namespace() -> None:
     if subprocess.run(["unshare", "-Urm", "true"], user=NOBODY, cwd="/").returncode:
         pytest.skip("no user namespaces here")
@@ -116,6 +117,7 @@ def test_an_ordinary_user_gets_a_user_namespace() -> None:
     assert "keys" in as_nobody(mounts_state=True)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(landlock.abi() < landlock.ABI_REFER, reason="no Landlock here")
 def test_without_namespaces_landlock_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(isolation, "_is_usable", lambda *_: False)
@@ -140,6 +142,7 @@ async def test_a_kernel_without_any_method_gets_one_warning(
     assert "tasks can read this node's keys" in warning
 
 
+@pytest.mark.long
 async def test_a_task_sees_no_file_of_a_daemon(tmp_path: Path) -> None:
     """This fails if a node gets a new kind of file that ``NODE_FILES`` does not list."""
     state, engine = tmp_path / "state", tmp_path / "e.sock"

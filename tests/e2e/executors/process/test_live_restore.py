@@ -193,6 +193,7 @@ async def test_exit_codes_survive_a_clean_stop_and_leaving_stops_the_rest(tmp_pa
     assert list(state.glob("tasks/tasks*/*")) == []
 
 
+@pytest.mark.long
 async def test_a_node_that_dies_around_a_start_runs_each_task_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

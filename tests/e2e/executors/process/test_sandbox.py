@@ -558,6 +558,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.long
 @LIMITED
 @pytest.mark.parametrize("step", ["prepared", "started"])
 async def test_killed_node_leaves_nothing_behind(tmp_path: Path, step: str) -> None:

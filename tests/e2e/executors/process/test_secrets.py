@@ -97,6 +97,7 @@ NODE = textwrap.dedent(
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("supervisor_too", [False, True])
 async def test_nothing_is_left_after_a_kill(tmp_path: Path, supervisor_too: bool) -> None:
     """The supervisor cleans up after its node; if it was killed as well, the next node does."""

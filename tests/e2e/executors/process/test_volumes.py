@@ -253,6 +253,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.long
 @AS_ROOT
 async def test_volume_mounts_disappear_when_the_node_is_killed(tmp_path: Path) -> None:
     """With the node and its task, before any other node is there to see to it."""
