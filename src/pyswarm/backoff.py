@@ -1,6 +1,6 @@
 """Exponential back-off: the pauses between retries or polls, in seconds.
 
-Callers that must not retry in step with other nodes multiply a pause by their own random factor.
+There is no jitter. A caller that must not retry in lockstep with other nodes adds its own.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ DOUBLINGS_MAX = 64  # enough to reach any limit, and few enough for a float
 
 
 def backoff(first: float, longest: float, retries: int) -> float:
-    """Return the pause after this many earlier ones: ``first``, doubled up to ``longest``."""
+    """Return the next pause: ``first``, doubled for each earlier retry, at most ``longest``."""
     return min(first * 2.0 ** min(retries, DOUBLINGS_MAX), longest)
 
 

@@ -24,7 +24,7 @@ from pyswarm.sdk.sync import (
 Cluster = blocking_class(cluster.Cluster)
 Daemon = blocking_class(daemon_client.Daemon)
 
-# The names that earlier releases gave to the machinery.
+# Aliases for the names that earlier releases used.
 Part, Portal, Shadow, shadowed = Startable, LoopThread, SyncProxy, to_blocking
 
 

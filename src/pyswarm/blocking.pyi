@@ -192,9 +192,9 @@ class Rotation(SyncProxy):
     def __iter__(self) -> Stream[RotationProgress]:
         ...
     def steps(self) -> Stream[RotationProgress]:
-        """Yield each new progress until the rotation is done."""
+        """Yield the progress whenever it changes, until the rotation is done."""
     def progress_after(self, known: RotationProgress) -> RotationProgress:
-        """Return the next progress that differs from ``known``."""
+        """Wait until the progress differs from ``known``, and return it."""
 
 class JobRequests(SyncProxy):
     """Starts jobs, in the node or in a daemon."""
@@ -296,7 +296,7 @@ class Autoscaler(SyncProxy):
     service: ServiceHandle
     last: str
     def run(self) -> None:
-        """Ask the rule repeatedly, until the service is removed."""
+        """Apply the rule periodically, until the service is removed."""
     def measure(self) -> Load:
         """Measure the load for the rule. CPU usage is available from the second measurement on."""
 
@@ -318,7 +318,7 @@ class ClusterTransaction(SyncProxy):
     secrets: PayloadWrites
     configs: PayloadWrites
     def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
-        """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
+        """Return the writer for one of the application's own kinds; see ``Cluster.objects``."""
 
 class ServiceWrites(SyncProxy):
     """``tx.services``. A service may use secrets, configs and networks of earlier changes."""
@@ -566,8 +566,8 @@ class Cluster(Block[Cluster]):
     def now(self) -> float:
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
-        It is the clock of every ``created_at``, and is virtual in a test with virtual time. Away
-        from the leader, it is as accurate as this host's clock.
+        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time. On
+        any node but the leader, it is as accurate as this host's clock.
         """
     def status(self) -> Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
@@ -615,9 +615,10 @@ class Cluster(Block[Cluster]):
     def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
     def backup(self, path: str | PathLike[str], *, stale: bool = False) -> Backup:
-        """Write a backup of the swarm to the new directory ``path``, from this running manager:
-        everything that was committed before the call (with ``stale``, as far as this member knows,
-        which needs no leader). Commands continue meanwhile.
+        """Write a backup of the swarm to the new directory ``path``, from this running manager.
+
+        The backup has everything that was committed before the call. With ``stale``, it has what
+        this manager knows, and no leader is needed. The swarm keeps serving requests meanwhile.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
@@ -743,8 +744,8 @@ class Cluster(Block[Cluster]):
         A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
         counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
 
-        ``watches`` names other things whose changes cause calls: ``"node"``, ``"service"`` or a
-        class of objects. Each maps to a function that takes the changed thing's handle and returns
+        ``watches`` names other kinds whose changes cause calls: ``"node"``, ``"service"`` or a
+        class of objects. Each maps to a function that takes the changed object's handle and returns
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
@@ -783,11 +784,11 @@ class Cluster(Block[Cluster]):
     ) -> Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
-        It covers the named ``services``, or all replicated ones, and begins with those that need
-        the fewest moves; ``max_moves`` limits the moves. Each new task is healthy before the old
-        one stops; as many move at once as the service's updates may replace. The first failure ends
-        it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
-        after ``timeout`` seconds; the swarm then continues by itself.
+        It covers the named ``services``, or all replicated ones, and begins with the services that
+        need the fewest moves; ``max_moves`` limits the moves. Each new task is healthy before the
+        old one stops, and a service's update parallelism limits how many move at once. The first
+        failure ends the rebalance, and the result reports it. With ``dry_run`` nothing moves.
+        Raises ``DeadlineExceeded`` after ``timeout`` seconds; the swarm then continues by itself.
         """
     @overload
     def explain(self, what: TaskHandle | Task) -> Explanation:
@@ -906,7 +907,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """The exception of the controller's last call; empty if that call succeeded."""
     @property
     def running_since(self) -> float | None:
-        """When the controller's present call began, if it has been running for 30 seconds or more;
+        """When the controller's current call began, if it has been running for 30 seconds or more;
         otherwise None.
         """
     @property
@@ -997,11 +998,12 @@ class Objects(SyncProxy, Generic[S]):
         name: str | None = None,
         label: str | Sequence[str] = (),
     ) -> Stream[ObjectChange[S]]:
-        """Return a stream with a ``create`` for each present object, followed by every change.
+        """Return a stream with a ``create`` for each existing object, followed by every change.
 
-        The present is the start of an ``async with`` block, or else the first read. The stream
-        continues across elections, log compaction and restarts of a daemon, and never repeats a
-        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
+        The objects are listed at the start of an ``async with`` block, or else at the first read.
+        The stream continues across elections, log compaction and restarts of a daemon, and never
+        repeats a change. If changes are no longer available, it resynchronizes and sets
+        ``after_gap``.
 
         ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
         begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
@@ -1113,9 +1115,9 @@ class NodeHandle(Handle[Node]):
     ) -> None:
         """Move the node's tasks elsewhere, and give it no new ones.
 
-        With ``order="start-first"`` each task runs on until its successor runs on another node and
-        is healthy; with ``"stop-first"`` it stops at once. The order becomes a label of the node
-        (``pyswarm.drain.order``). Without the label it is that of the service's updates. Tasks of
+        With ``order="start-first"`` each task keeps running until its successor is healthy on
+        another node; with ``"stop-first"`` it stops at once. The order becomes a label of the node
+        (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
         global services and jobs stop at once.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
@@ -1260,8 +1262,8 @@ class ServiceHandle(Handle[Service]):
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
 
-        ``because`` is for programs that scale by themselves: the events give it as the reason, an
-        update in progress or paused stays as it is, and a rollback does not undo the change.
+        ``because`` is for programs that autoscale a service. The events report it as the reason, a
+        running or paused update is not affected, and a rollback does not undo the change.
         """
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
         """Give the service a new spec, or change keywords of the one it has.
@@ -1279,7 +1281,7 @@ class ServiceHandle(Handle[Service]):
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
         """
     def force_update(self) -> None:
-        """Replace every task by a new one of the same spec, rolling."""
+        """Start a rolling update that replaces every task, although the spec is the same."""
     def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
     def tasks(
@@ -1290,15 +1292,15 @@ class ServiceHandle(Handle[Service]):
     ) -> builtins.list[TaskHandle]:
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
     def running(self) -> builtins.list[TaskHandle]:
-        """Return the service's tasks that run and should run."""
+        """Return the service's tasks that are running and are not being shut down."""
     def usage(self) -> builtins.list[TaskUsage]:
-        """Measure the service's running tasks. Those whose node does not answer are left out."""
+        """Measure the service's running tasks. A task whose node does not answer is left out."""
     def wait_converged(self, *, timeout: float | None = None, monitored: bool = False) -> Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
         ``monitored``, every task must also have run for the service's monitor period (5 s without
-        one), and three failures in one slot are ``Failed``. Raises ``DeadlineExceeded`` after
+        one), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded`` after
         ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
     def progress(self) -> Progress:
@@ -1307,11 +1309,11 @@ class ServiceHandle(Handle[Service]):
         """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
         come: ``async for step in service.update_progress(): print(step)``.
 
-        Ends when the last monitor period is over too, or when the update failed or is blocked: the
-        last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
+        The stream ends after the last monitor period, or when the update has failed or is blocked.
+        The last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
         """
     def explain(self) -> tuple[Explanation, ...]:
-        """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
+        """Explain why each task that should run is on its node, or has none. Pending tasks come
         first.
         """
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
@@ -1339,7 +1341,7 @@ class Services(Collection[ServiceHandle]):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.ServiceOptions`); its tasks are made in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit.
 
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
@@ -1390,8 +1392,8 @@ class StackHandle(Handle[DeployedStack]):
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
         the deployment created are removed, those that it removed are recreated, and the others get
-        their previous specs. If a service was changed since by other means, only that is undone. A
-        second rollback goes forward again.
+        their previous specs. If a service was changed by other means since then, only that change
+        is undone. A second rollback undoes the first.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
@@ -1446,14 +1448,14 @@ class Stacks(Collection[StackHandle]):
         profiles: Sequence[str] | None = None,
     ) -> StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
-        that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
-        there are any. Contents of secrets and configs never show.
+        that changes, and which tasks would stop and start, and where. The result is false if
+        nothing would change. It never includes the contents of secrets or configs.
         """
     def export(self, name: str, *, everything: bool = False) -> ExportedStack:
-        """Return the compose file of a stack, and a list of what must be added by
-        hand: contents of secrets cannot be read, and some settings have no key.
+        """Return the compose file of a stack, and a list of what must be added by hand.
 
-        With ``everything`` it has all services of the swarm, as the stack ``name``. Raises
+        The contents of secrets cannot be read, and some settings have no key in compose files. With
+        ``everything``, all services of the swarm are exported as the stack ``name``. Raises
         ``NotFound``.
         """
     def get(self, reference: str, *, stale: bool = False) -> StackHandle:
@@ -1464,7 +1466,7 @@ class Stacks(Collection[StackHandle]):
         stale: bool = False,
         **filters: Unpack[ListFilters],
     ) -> builtins.list[StackHandle]:
-        """Return all stacks by name, also those of the docker CLI."""
+        """Return all stacks, sorted by name, including those that the docker CLI deployed."""
 
 class TaskHandle(Handle[Task]):
     """One task. ``name`` is ``service.slot.id``."""
@@ -1502,7 +1504,7 @@ class TaskHandle(Handle[Task]):
         ...
     @property
     def is_running(self) -> bool:
-        """Whether the task was last seen running and should run."""
+        """Whether the task was running when it was last read, and was not being shut down."""
     def explain(self) -> Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
@@ -1523,7 +1525,7 @@ class Tasks(Collection[TaskHandle]):
         stale: bool = False,
         **filters: Unpack[TaskFilters],
     ) -> builtins.list[TaskHandle]:
-        """Return the tasks that run and should run."""
+        """Return the tasks that are running and are not being shut down."""
     def list(
         self,
         *,

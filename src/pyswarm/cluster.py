@@ -50,10 +50,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
-        self._jobs = CallsInProgress()  # of `run` and `call`
-        self._controllers: list[
-            sdk.controllers.Controller
-        ] = []  # whose blocks are open, for their metrics
+        self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
+        # The running controllers, whose metrics the collector reports.
+        self._controllers: list[sdk.controllers.Controller] = []
 
     # -- collections, each imported when it is first used
 
@@ -300,8 +299,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def now(self) -> float:
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
-        It is the clock of every ``created_at``, and is virtual in a test with virtual time. Away
-        from the leader, it is as accurate as this host's clock.
+        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time. On
+        any node but the leader, it is as accurate as this host's clock.
         """
         return self._backend.cluster_time()
 
@@ -390,9 +389,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @writes(prepare=_absolute_path)
     async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
-        """Write a backup of the swarm to the new directory ``path``, from this running manager:
-        everything that was committed before the call (with ``stale``, as far as this member knows,
-        which needs no leader). Commands continue meanwhile.
+        """Write a backup of the swarm to the new directory ``path``, from this running manager.
+
+        The backup has everything that was committed before the call. With ``stale``, it has what
+        this manager knows, and no leader is needed. The swarm keeps serving requests meanwhile.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
@@ -544,22 +544,20 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
         counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
 
-        ``watches`` names other things whose changes cause calls: ``"node"``, ``"service"`` or a
-        class of objects. Each maps to a function that takes the changed thing's handle and returns
+        ``watches`` names other kinds whose changes cause calls: ``"node"``, ``"service"`` or a
+        class of objects. Each maps to a function that takes the changed object's handle and returns
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
         ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
         """
-        objects, watched = (
-            self.objects(cls, kind=kind),
-            sdk.controllers.parse_watches(self, watches),
-        )
-        control = sdk.controllers.ControllerOptions(
+        objects = self.objects(cls, kind=kind)
+        watched = sdk.controllers.parse_watches(self, watches)
+        options = sdk.controllers.ControllerOptions(
             objects, reconcile, finalize, concurrency, timeout, watched
         )
-        seconds = sdk.locks.checked_ttl(self, control.lock, ttl)
-        block = sdk.controllers.controller(self, control, seconds)
+        seconds = sdk.locks.checked_ttl(self, options.lock, ttl)
+        block = sdk.controllers.controller(self, options, seconds)
         return Startable("Controller", block, self._backend.loop)
 
     def collector(self) -> Collector:
@@ -604,11 +602,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> sdk.Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
-        It covers the named ``services``, or all replicated ones, and begins with those that need
-        the fewest moves; ``max_moves`` limits the moves. Each new task is healthy before the old
-        one stops; as many move at once as the service's updates may replace. The first failure ends
-        it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
-        after ``timeout`` seconds; the swarm then continues by itself.
+        It covers the named ``services``, or all replicated ones, and begins with the services that
+        need the fewest moves; ``max_moves`` limits the moves. Each new task is healthy before the
+        old one stops, and a service's update parallelism limits how many move at once. The first
+        failure ends the rebalance, and the result reports it. With ``dry_run`` nothing moves.
+        Raises ``DeadlineExceeded`` after ``timeout`` seconds; the swarm then continues by itself.
         """
         return await sdk.rebalance(
             self._member, services, max_moves, dry_run=dry_run, timeout=timeout
@@ -780,7 +778,7 @@ async def _connect(
     async with remote.open_connection(url, write=write is not False) as backend:
         cluster = cls(backend)
         if not backend.is_in_swarm:
-            await cluster.status()  # raises why
+            await cluster.status()  # raises an error that says why the daemon is in no swarm
         async with _closing(cluster):
             yield cluster
 
@@ -792,9 +790,9 @@ async def _serve_dashboard(
     """Serve the dashboard of ``cluster``."""
     from pyswarm.web import options, served
 
-    where = options(address, token=token, certificate=certificate)
-    async with served(lambda: cluster, where) as page:
-        yield page
+    server_options = options(address, token=token, certificate=certificate)
+    async with served(lambda: cluster, server_options) as dashboard:
+        yield dashboard
 
 
 async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:

@@ -9,16 +9,16 @@ import attrs
 from pyswarm.exports import exported_by
 
 BUCKET_SECONDS = tuple(2**i / 16_000 for i in range(15))
-"""Bounds for the work of a disk: 62.5 µs to 1.02 s. One more bucket has the longer times."""
+"""Bucket bounds for disk latencies: 62.5 µs to 1.02 s. One more bucket counts longer times."""
 
-LONG = 24  # the number of buckets for what may take minutes: up to 262 s
+LONG = 24  # the number of buckets for operations that may take minutes; the last bound is 262 s
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Histogram:
-    """Durations by size. ``counts[i]`` is the number of those below ``bounds[i]`` seconds, but not
-    below the previous bound. The last bound is infinite."""
+    """A histogram of durations. ``counts[i]`` is the number of durations below ``bounds[i]``
+    seconds, but not below the previous bound. The last bound is infinite."""
 
     bounds: tuple[float, ...]
     counts: tuple[int, ...]
@@ -31,7 +31,8 @@ class Histogram:
         return sum(self.counts)
 
     def quantile(self, share: float) -> float:
-        """Return the bound below which ``share`` (0 to 1) of the durations lie; 0.0 for none."""
+        """Return the bound below which ``share`` (0 to 1) of the durations lie, or 0.0 if the
+        histogram is empty."""
         left = share * self.count
         for bound, count in zip(self.bounds, self.counts, strict=True):
             left -= count
@@ -41,8 +42,8 @@ class Histogram:
 
 
 class Durations:
-    """Counts durations. ``buckets[i]`` has those below ``2**i`` × 62.5 µs that are in no earlier
-    bucket; the last one has all others."""
+    """A mutable histogram. ``buckets[i]`` counts the durations below ``2**i`` × 62.5 µs that are in
+    no earlier bucket. The last bucket counts all longer ones."""
 
     __slots__ = ("buckets", "seconds")
 

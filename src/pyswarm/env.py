@@ -56,9 +56,11 @@ class Rng:
         elif isinstance(seed, str):
             seed = b"s" + seed.encode()
         self._seed = hashlib.sha256(seed).digest()
-        self._random: Random | None = None  # made at the first draw: most streams are only split
+        self._random: Random | None = (
+            None  # created on first use, since most streams are only split
+        )
 
-    def _begin(self) -> Random:
+    def _create_generator(self) -> Random:
         self._random = Random(int.from_bytes(self._seed, "big"))
         return self._random
 
@@ -68,11 +70,11 @@ class Rng:
 
     def random(self) -> float:
         """Return a uniform number in [0, 1)."""
-        return (self._random or self._begin()).random()
+        return (self._random or self._create_generator()).random()
 
     def getrandbits(self, bits: int) -> int:
         """Return a uniform integer of ``bits`` bits."""
-        return (self._random or self._begin()).getrandbits(bits)
+        return (self._random or self._create_generator()).getrandbits(bits)
 
     def below(self, bound: int) -> int:
         """Return a uniform integer in [0, bound)."""
@@ -84,11 +86,11 @@ class Rng:
 
     def uniform(self, low: float, high: float) -> float:
         """Return a uniform number in [low, high)."""
-        return low + (high - low) * (self._random or self._begin()).random()
+        return low + (high - low) * (self._random or self._create_generator()).random()
 
     def chance(self, probability: float) -> bool:
         """Return True with the given probability."""
-        return (self._random or self._begin()).random() < probability
+        return (self._random or self._create_generator()).random() < probability
 
     def choice(self, items: Sequence[T]) -> T:
         """Return one of ``items`` (not empty)."""

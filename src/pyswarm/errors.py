@@ -1,8 +1,8 @@
 """The exceptions of pyswarm, all derived from :class:`SwarmError`.
 
 Each class is one kind of failure. It has a ``code`` (as in gRPC), which APIs map to their own, and
-can have a ``hint``: what the user can do next. Handle errors by class or code, never by message. A
-mistake of the *programmer* is an ``AssertionError``.
+can have a ``hint``: what the user can do next. Handle errors by class or code, never by message. An
+internal programming error is an ``AssertionError``.
 """
 
 from __future__ import annotations
@@ -232,7 +232,7 @@ class ForeignPeer(FailedPrecondition):
 
 
 class PeerUnreachable(Unavailable):
-    """``Cluster.form`` or ``Cluster.connect`` waited in vain for those in ``details["peers"]``."""
+    """``Cluster.form`` or ``Cluster.connect`` could not reach the peers in ``details["peers"]``."""
 
 
 class DuplicateIdentity(FailedPrecondition):
@@ -276,7 +276,7 @@ def from_wire(data: Mapping[str, object]) -> SwarmError:
 
 
 def encode_error(error: SwarmError) -> dict[str, Any]:
-    """Return an error for another process: ``to_wire`` with its class, in msgpack's types."""
+    """Encode an error for another process: ``to_wire`` plus the class name, in msgpack's types."""
     return {**error.to_wire(), "class": type(error).__name__, "details": _plain(error.details)}
 
 

@@ -33,7 +33,7 @@ def exported_by(module: str) -> Callable[[C], C]:
         annotations = vars(cls).get("__annotations__", {})
         for name, annotation in annotations.items():
             if isinstance(annotation, ForwardRef) and annotation.__forward_module__ is None:
-                annotation = annotation.__forward_arg__  # of a named tuple
+                annotation = annotation.__forward_arg__  # named tuples wrap their annotations
             if isinstance(annotation, str):
                 annotations[name] = _reference(annotation, source)
         cls.__module__ = module
@@ -68,7 +68,7 @@ def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[s
 
     This is the one way to import lazily. ``names_by_module`` has the names of each module in one
     string, separated by spaces, and stands for ``from module import names``. The same imports must
-    stand under ``if TYPE_CHECKING``; a test compares the two. Unlike an import inside a function,
+    appear under ``if TYPE_CHECKING``; a test compares the two. Unlike an import inside a function,
     this also serves annotations, so ``typing.get_type_hints`` keeps working.
     """
     homes = {name: home for home, names in names_by_module.items() for name in names.split()}

@@ -51,8 +51,8 @@ def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> U
     from difflib import get_close_matches
 
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
-    longer = [name for name in accepted if keyword in name.split("_")]
-    if nearest := get_close_matches(keyword, accepted, n=1) or longer:
+    containing = [name for name in accepted if keyword in name.split("_")]
+    if nearest := get_close_matches(keyword, accepted, n=1) or containing:
         message += f". Did you mean {nearest[0]!r}?"
     if len(accepted) > LISTED_MAX:
         hint = "The API reference lists its keywords."
@@ -66,17 +66,17 @@ def _accepted_keywords(function: Callable[..., object]) -> dict[str, None] | Non
     """Return the keywords in the order of their declaration, or None if any name is accepted."""
     function = cast("FunctionType", inspect.unwrap(function))
     names: list[str] = []
-    for one in inspect.signature(function).parameters.values():
-        if one.kind is one.VAR_KEYWORD:
-            # The annotation is a string, and the others may name classes that are not imported.
-            typed = re.fullmatch(r"Unpack\[([\w.]+)\]", str(one.annotation))
-            if typed is None:
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.kind is parameter.VAR_KEYWORD:
+            # Resolve only this annotation: the others may name classes that are not imported.
+            match = re.fullmatch(r"Unpack\[([\w.]+)\]", str(parameter.annotation))
+            if match is None:
                 return None
-            first, *rest = typed[1].split(".")
+            first, *rest = match[1].split(".")
             options = function.__globals__[first]
             for name in rest:
                 options = getattr(options, name)
             names += options.__annotations__
-        elif one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY):
-            names.append(one.name)
+        elif parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            names.append(parameter.name)
     return dict.fromkeys(name for name in names if name not in ("self", "cls"))

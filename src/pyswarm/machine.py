@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from attrs import frozen as frozen
 else:
     frozen = partial(attrs.define, unsafe_hash=True)
-    """``attrs.frozen`` for what is made for every message and dropped at once: only type checkers
-    refuse an assignment, since to do so at run time makes the constructor four times as slow."""
+    """A cheaper ``attrs.frozen``, for short-lived objects that are created for every message. Only
+    type checkers reject an assignment: a run-time check makes the constructor four times slower."""
 
 InputT = TypeVar("InputT", contravariant=True)
 TxT = TypeVar("TxT", contravariant=True)
@@ -51,8 +51,8 @@ class Caller:
     via: str = "unknown"
     """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"``,
     ``"network"`` (a client of ``pyswarm://``) or ``"engine-api"``; ``"swarm"`` for an automatic
-    rollback, which has no other fields. A forwarded request has none while some managers run an
-    older version."""
+    rollback, which has no other fields. A forwarded request has no caller while some managers run
+    an older version."""
     user: str = ""
     """The common name in the client's verified certificate, or the name of the user who connected
     to the Unix socket, if the system reports it."""

@@ -17,5 +17,5 @@ def table(head: Sequence[str], rows: Iterable[Sequence[object]], caption: str = 
 
 
 def _row(tag: str, cells: Iterable[object]) -> str:
-    made = (f'<{tag} style="text-align:left">{escape(str(cell))}</{tag}>' for cell in cells)
-    return f"<tr>{''.join(made)}</tr>"
+    rendered = (f'<{tag} style="text-align:left">{escape(str(cell))}</{tag}>' for cell in cells)
+    return f"<tr>{''.join(rendered)}</tr>"

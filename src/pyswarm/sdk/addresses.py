@@ -30,13 +30,13 @@ async def address(
     node_backend = member if has_node(member) else None
     has_network = node_backend is None or node_backend.mesh.has_tunnels
     local_node = node_backend if task.node_id == member.node_id else None
-    published = _direct_port(member.store, task, port, protocol)
-    is_direct = any(port.published_port == published for port in task.port_status)
+    published_port = _direct_port(member.store, task, port, protocol)
+    is_host_port = any(port.published_port == published_port for port in task.port_status)
     node = member.store.node(task.node_id)
-    if published and has_network and node is not None:
-        return split(node.addr).host, published
-    if published and local_node is not None and local_node.mesh.is_on and not is_direct:
-        return LOOPBACK, published
+    if published_port and has_network and node is not None:
+        return split(node.addr).host, published_port
+    if published_port and local_node is not None and local_node.mesh.is_on and not is_host_port:
+        return LOOPBACK, published_port
     if local_node is not None and isinstance(executor := local_node.executor, core.ReachesTasks):
         if reached := await executor.reach(task.id, port, protocol):
             return reached
@@ -44,8 +44,8 @@ async def address(
             f"task {task.name} does not listen on port {port}/{protocol}",
             hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
         )
-    if published:
-        return LOOPBACK, published  # nodes without a network share one process
+    if published_port:
+        return LOOPBACK, published_port  # nodes without a network share one process
     raise FailedPrecondition(
         f"no published port leads to port {port}/{protocol} of task {task.name} alone",
         hint=f'publish it in host mode: ports=["{port}/{protocol}@host"]',
@@ -55,13 +55,13 @@ async def address(
 def _direct_port(store: Store, task: Task, port: int, protocol: str) -> int:
     """Return a port of the task's node that leads to this task and no other; 0 if there is none."""
     service = store.service(task.service_id)
-    is_alone = service is not None and service.spec.mode == Replicated(1)
+    is_only_replica = service is not None and service.spec.mode == Replicated(1)
     for config in (*task.port_status, *(task.endpoint.ports if task.endpoint else ())):
         is_wanted = config.target_port == port and str(config.protocol) == protocol
         if (
             is_wanted
             and config.published_port
-            and (is_alone or config.publish_mode is PublishMode.HOST)
+            and (is_only_replica or config.publish_mode is PublishMode.HOST)
         ):
             return config.published_port
     return 0

@@ -91,7 +91,7 @@ class Rotation(ApiObject, target="rotation"):
         return self.steps()
 
     async def steps(self) -> AsyncIterator[RotationProgress]:
-        """Yield each new progress until the rotation is done."""
+        """Yield the progress whenever it changes, until the rotation is done."""
         last = await self.progress()
         yield last
         while not last.is_done:
@@ -100,7 +100,7 @@ class Rotation(ApiObject, target="rotation"):
 
     @reads
     async def progress_after(self, known: RotationProgress) -> RotationProgress:
-        """Return the next progress that differs from ``known``."""
+        """Wait until the progress differs from ``known``, and return it."""
 
         def changed(store: Store) -> RotationProgress | None:
             progress = self._read_progress(store)
@@ -149,19 +149,19 @@ async def rotate_ca(
     """See ``cluster.rotate_ca``."""
     member = require_node(member, "ca_rotation")
     member.check_manager()
-    wanted, with_key = _pem(cert, "cert"), _pem(key, "key")
-    bridge = _pem(cross_signed, "cross_signed")
-    await check_external(member, wanted, with_key)
+    cert_pem, key_pem = _pem(cert, "cert"), _pem(key, "key")
+    cross_signed_pem = _pem(cross_signed, "cross_signed")
+    await check_external(member, cert_pem, key_pem)
 
     def make(swarm: Swarm) -> UpdateSwarm:
         ca = attrs.evolve(
             swarm.spec.ca,
-            signing_ca_cert=wanted,
-            signing_ca_key=with_key,
-            force_rotate=swarm.spec.ca.force_rotate + (not wanted),
+            signing_ca_cert=cert_pem,
+            signing_ca_key=key_pem,
+            force_rotate=swarm.spec.ca.force_rotate + (not cert_pem),
         )
         request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
-        return with_root(member, request, swarm, cross_signed=bridge)
+        return with_root(member, request, swarm, cross_signed=cross_signed_pem)
 
     written = await change_swarm(member, make)
     rotation = written.root_ca.rotation
@@ -212,18 +212,18 @@ def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core
     """Validate and return the root CA that was passed to ``Cluster.init``. Raises
     ``InvalidArgument``."""
     is_external = isinstance(network, core.TlsNetwork) and network.external_ca is not None
-    wanted, with_key = _pem(cert, "root_cert"), _pem(key, "root_key")
-    if not wanted:
-        if with_key:
+    cert_pem, key_pem = _pem(cert, "root_cert"), _pem(key, "root_key")
+    if not cert_pem:
+        if key_pem:
             raise InvalidArgument(
                 "if a signing CA key is provided, the signing CA cert must also be provided"
             )
         if is_external:
             raise InvalidArgument("an external CA requires its root certificate: pass root_cert=…")
         return None
-    if not with_key and not is_external:
+    if not key_pem and not is_external:
         raise InvalidArgument(
             "a root without its key needs an external CA to sign",
             hint="root_key=…, or network=TlsNetwork(external_ca=…)",
         )
-    return core.check_desired_root(wanted, with_key or None, SystemClock().realtime())
+    return core.check_desired_root(cert_pem, key_pem or None, SystemClock().realtime())

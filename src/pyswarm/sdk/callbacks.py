@@ -21,7 +21,7 @@ def needs_thread(function: Callable[..., object]) -> bool:
 class Callback:
     """One call of a singleton's or a controller's function.
 
-    A thread cannot be cancelled. In its place ``stop`` is set, and the cancellation waits up to
+    A thread cannot be cancelled. Instead, ``stop`` is set, and the cancellation waits up to
     ``grace`` seconds for the thread, so that the lock is kept meanwhile.
     """
 

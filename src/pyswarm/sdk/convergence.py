@@ -25,38 +25,38 @@ Outcomes = tuple["core.Outcome", ...]
 async def wait_stable(
     member: StoreBackend,
     check: Callable[[Store], Outcomes | None],
-    unproven_s: Callable[[Outcomes], float],
+    monitor_time_left: Callable[[Outcomes], float],
     *,
     timeout: float | None,
     timeout_error: Callable[[], SwarmError],
 ) -> Outcomes:
     """Wait until ``check`` returns outcomes whose tasks have run long enough.
 
-    ``unproven_s`` says how much longer they must run; the ``timeout`` cuts this period short. If a
-    task ends meanwhile, the wait begins again. Raises ``timeout_error()`` if there is no outcome in
-    time.
+    ``monitor_time_left`` returns how many more seconds they must run; the ``timeout`` cuts this
+    period short. If a task ends meanwhile, the wait begins again. Raises ``timeout_error()`` if
+    there is no outcome in time.
     """
-    ends = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
+    deadline = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
     while True:
         outcomes = await member.wait_until(check, timeout=timeout, late=timeout_error)
-        if (rest := unproven_s(outcomes)) <= 0:
+        if (remaining := monitor_time_left(outcomes)) <= 0:
             return outcomes
         running = _running(outcomes)
-        with trio.move_on_at(min(trio.current_time() + rest, ends)) as period:
+        with trio.move_on_at(min(trio.current_time() + remaining, deadline)) as period:
             await member.wait_until(functools.partial(_has_changed, check, running))
         if period.cancelled_caught:
-            again = await member.wait_until(lambda view: check(view) or ())
-            if again and _running(again) <= running:
-                return again
-        if trio.current_time() >= ends:
+            latest = await member.wait_until(lambda view: check(view) or ())
+            if latest and _running(latest) <= running:
+                return latest
+        if trio.current_time() >= deadline:
             raise timeout_error()
-        timeout = None if timeout is None else max(ends - trio.current_time(), 0.0)
+        timeout = None if timeout is None else max(deadline - trio.current_time(), 0.0)
 
 
 def _has_changed(
     check: Callable[[Store], Outcomes | None], running: set[str], view: Store
 ) -> bool | None:
-    """Return True if the running tasks are no longer these, and otherwise None."""
+    """Return True if the ids of the running tasks differ from ``running``, and otherwise None."""
     return _running(check(view) or ()) != running or None
 
 
@@ -103,9 +103,9 @@ class Chained(Coroutine[object, object, None]):
     def send(self, value: object, /) -> object:
         return self._call.send(value)
 
-    def throw(self, *problem: object) -> object:
+    def throw(self, *exc_info: object) -> object:
         throw: Callable[..., object] = self._call.throw  # it has several signatures
-        return throw(*problem)
+        return throw(*exc_info)
 
     def close(self) -> None:
         self._call.close()

@@ -118,8 +118,8 @@ class StackDraft:
 
     @property
     def request(self) -> Together:
-        """All steps as one request. Without a change of services, the stack's last undo steps are
-        kept."""
+        """All steps as one request. If no service changes, the stack keeps its previous undo
+        steps."""
         if not any(isinstance(step, SERVICE_STEPS) for step in self.steps):
             return Together(self.steps)
         request = Together(self.steps, self.stack, self.undo_steps)
@@ -156,10 +156,10 @@ def with_auth(spec: ServiceSpec, auth: str) -> ServiceSpec:
 
 def _keep_registry_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with the credentials that the service has, if none are given."""
-    new, known = spec.task.container, current.task.container
-    if new is None or known is None or new.registry_auth:
+    new, existing = spec.task.container, current.task.container
+    if new is None or existing is None or new.registry_auth:
         return spec
-    return with_auth(spec, known.registry_auth) if known.registry_auth else spec
+    return with_auth(spec, existing.registry_auth) if existing.registry_auth else spec
 
 
 async def draft_deployment(
@@ -186,22 +186,22 @@ async def draft_deployment(
 
     def read_current(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
         _check_external(view, stack)
-        found = []
+        pairs = []
         for name, spec in stack.services.items():
             current = view.by_name("service", name)
             wanted = with_chosen_versions(view, spec, chosen)
             if current is not None:
                 wanted = with_force_count(_keep_registry_auth(wanted, current.spec), current.spec)
-            found.append((wanted, current.spec if current else None))
-        return found
+            pairs.append((wanted, current.spec if current else None))
+        return pairs
 
-    ready: dict[str, ServiceSpec] = {}
+    pinned: dict[str, ServiceSpec] = {}
     spec_pairs = await member.read(read_current)
     limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
         async with limiter:
-            ready[spec.name], image_warnings = await pin_image(
+            pinned[spec.name], image_warnings = await pin_image(
                 member,
                 spec,
                 current=current,
@@ -214,7 +214,7 @@ async def draft_deployment(
         async with trio.open_nursery() as nursery:
             for spec, current in spec_pairs:
                 nursery.start_soon(prepare, spec, current)
-    services = {name: ready[name] for name in stack.services}
+    services = {name: pinned[name] for name in stack.services}
 
     def decide(view: Reader) -> StackDraft:
         for name, setting in unapplied_network_changes(view, stack):
@@ -230,8 +230,9 @@ def _keep_docker_deployed_services(
 ) -> Stack:
     """Leave alone the services that ``docker stack deploy`` created from the same files.
 
-    It drops keys that we read, such as ``tmpfs``. Switching between the two tools must not restart
-    such a service, so the keys take effect with its next change. Only pyswarm records an undo plan.
+    Docker drops keys that pyswarm reads, such as ``tmpfs``. Switching between the two tools must
+    not restart such a service, so the keys take effect with its next change. Only pyswarm records
+    an undo plan, so a stack that has one was not deployed by Docker.
     """
     if undo_plan(view, stack.name) is not None:
         return stack
@@ -273,10 +274,10 @@ def _check_external(view: Reader, stack: Stack) -> None:
             find(view, external.kind, external.name)
         except NotFound:
             hint = f"create it first: the file calls this {external.kind} external"
-            refused = external.place.refuse(
+            error = external.place.refuse(
                 f"{external.kind} {external.name} is not in the swarm", hint
             )
-            raise NotFound(refused.message, hint=hint, details=refused.details) from None
+            raise NotFound(error.message, hint=hint, details=error.details) from None
 
 
 # -- choosing the version of each secret and config
@@ -311,31 +312,31 @@ async def _choose_version(
 ) -> ChosenVersion:
     """Return the latest version with the same payload, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
-    present = await member.read(lambda view: versions(view, kind, spec.name, taken))
-    for version in present:
+    existing = await member.read(lambda view: versions(view, kind, spec.name, taken))
+    for version in existing:
         if await _is_same(member, version, spec, payload):
             return ChosenVersion(version.spec.name)
     if (
         is_preview
         and kind == "secret"
         and payload is not None
-        and _is_incomparable(member, present)
+        and _is_incomparable(member, existing)
     ):
-        return ChosenVersion(present[0].spec.name)
+        return ChosenVersion(existing[0].spec.name)
     name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
     sealed = None if payload is None else await member.seal(payload)
     return ChosenVersion(name, is_new=True, sealed=sealed)
 
 
 async def _is_same(
-    member: StoreBackend, present: Payload, spec: Any, payload: bytes | None
+    member: StoreBackend, existing: Payload, spec: Any, payload: bytes | None
 ) -> bool:
     """Return whether a version has this payload, and the same spec apart from name and labels."""
-    if attrs.evolve(present.spec, name=spec.name, labels=spec.labels) != spec:
+    if attrs.evolve(existing.spec, name=spec.name, labels=spec.labels) != spec:
         return False
     if payload is None:
-        return present.payload is None
-    return await member.has_payload(present, payload)
+        return existing.payload is None
+    return await member.has_payload(existing, payload)
 
 
 async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
@@ -353,8 +354,8 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
     """Return a warning for each secret that cannot be compared without a write."""
     warnings = []
     for name in stack.secret_data:
-        present = await member.read(partial(_secret_versions, name, [*stack.secrets]))
-        if _is_incomparable(member, present):
+        existing = await member.read(partial(_secret_versions, name, [*stack.secrets]))
+        if _is_incomparable(member, existing):
             problem = f"whether secret {name} changes is not known before it is deployed"
             location = stack.places.get(("secret", name))
             description = location.refuse(problem).message if location is not None else problem
@@ -364,11 +365,11 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
     return tuple(warnings)
 
 
-def _is_incomparable(member: StoreBackend, present: Sequence[Any]) -> bool:
+def _is_incomparable(member: StoreBackend, existing: Sequence[Any]) -> bool:
     """Return whether a secret has versions, none of which can be compared without a write."""
-    if not present or not isinstance(member, ComparesSecrets):
+    if not existing or not isinstance(member, ComparesSecrets):
         return False
-    return not any(member.is_known(secret) for secret in present)
+    return not any(member.is_known(secret) for secret in existing)
 
 
 def _secret_versions(name: str, taken: Sequence[str], view: Reader) -> list[Any]:

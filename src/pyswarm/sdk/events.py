@@ -48,9 +48,9 @@ _POSITION_PATTERN = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 class Position:
     """The position after the entry ``version`` of the cluster ``epoch``, which programs can store.
 
-    After a restore, or with ``force_new_cluster``, the log continues from an earlier entry, and a
-    version may mean another one than before. The epoch is new then, so that resuming fails instead
-    of skipping changes.
+    After a restore, or with ``force_new_cluster``, the log continues from an earlier entry, so
+    version numbers are reused. The epoch changes then, so that resuming fails instead of skipping
+    changes.
     """
 
     epoch: int
@@ -117,7 +117,7 @@ class Event(Serializable):
     """A change of one object."""
 
     version: int
-    """The entry that changed it: what ``events(after=…)`` takes."""
+    """The index of the log entry that changed it, which ``events(after=…)`` accepts."""
     time: float
     """Cluster time of the entry, seconds since the epoch."""
     kind: EventKind
@@ -135,9 +135,9 @@ class Event(Serializable):
     new: EventObject | None = attrs.field(repr=False)
     """The object after the change, or None if it was removed."""
     is_last: bool = attrs.field(default=True, repr=False)
-    """Whether this is the entry's last event of the kinds asked for."""
+    """Whether this is the entry's last event among the requested kinds."""
     epoch: int = attrs.field(default=0, repr=False)
-    """The cluster's epoch: new after a restore, since versions then mean other entries."""
+    """The cluster's epoch. It changes after a restore, when version numbers are reused."""
 
     @property
     def position(self) -> Position:
@@ -327,8 +327,8 @@ class _EventSource:
         return [event for commit in commits for event in events_of(commit, self._epoch)]
 
     def _take_new(self, watch: core.Watch) -> list[Commit]:
-        while taken := watch.take():
-            if commits := list(filter(self._is_new, taken)):
+        while batch := watch.take():
+            if commits := list(filter(self._is_new, batch)):
                 return commits
         return []
 

@@ -105,8 +105,8 @@ class Handle(ApiObject, Generic[T]):
         self.value = await self._member.request(body)
 
     async def _change(self, make: Callable[[T], Any]) -> None:
-        """Send the request that ``make`` returns (or a coroutine for it) for the current object;
-        try again if another request changed the object meanwhile."""
+        """Send the request that ``make``, which may be async, builds from the current object. Retry
+        if another request changed the object meanwhile."""
 
         async def attempt() -> None:
             body = make(await self.refresh())

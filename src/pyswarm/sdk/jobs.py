@@ -103,7 +103,7 @@ class CompletedRun(Serializable):
     node: str
     """The host name of the node that ran the job."""
     node_id: str
-    """The node that ran it."""
+    """The id of that node."""
     error: str = ""
     """The swarm's description of a failure, such as why the program could not start."""
     stdout_truncated: bool = False
@@ -182,7 +182,7 @@ def _abandoned_error(reason: str, details: Mapping[str, object] | None = None) -
 
 @attrs.define
 class _Attempt:
-    """Runs a job once. ``obstacle`` is why its task has not started, if it has not."""
+    """Runs a job once. While its task cannot start, ``obstacle`` holds the reason."""
 
     cluster: Cluster
     job: Job
@@ -412,9 +412,9 @@ class FunctionCaller(ApiObject):
     ) -> FunctionCaller:
         """Return a caller that uses these keywords of :meth:`Cluster.run`:
         ``await cluster.call.options(reserve_memory="4g")(function, 2026)``."""
-        caller, before = FunctionCaller(self._cluster), self._job
-        timeout = before.timeout if timeout is None else timeout
-        caller._job = Job((), {**before.options, **options}, timeout, retries or before.retries)
+        caller, current = FunctionCaller(self._cluster), self._job
+        timeout = current.timeout if timeout is None else timeout
+        caller._job = Job((), {**current.options, **options}, timeout, retries or current.retries)
         return caller
 
     @overload
@@ -436,10 +436,10 @@ class FunctionCaller(ApiObject):
         raises or cannot be imported, and otherwise the errors of :meth:`Cluster.run`.
         """
         name = function_name(function)
-        known = _importable(function, name) if callable(function) else None
-        files = _argument_files(name, known, args, kwargs)
+        importable = _importable(function, name) if callable(function) else None
+        files = _argument_files(name, importable, args, kwargs)
         job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), files=files)
-        return _decode_reply(name, known, await run_job(self._cluster, job))
+        return _decode_reply(name, importable, await run_job(self._cluster, job))
 
     def __repr__(self) -> str:
         return "<FunctionCaller>"
@@ -471,14 +471,16 @@ def _argument_files(
     return {ARGUMENTS_FILE: packed} | ({ARGUMENT_TYPES_FILE: tags} if tags else {})
 
 
-def _decode_reply(name: str, function: core.values.Function, done: CompletedRun) -> object:
+def _decode_reply(name: str, function: core.values.Function, result: CompletedRun) -> object:
     """Return the result in the reply of a call, or raise its exception."""
-    context = f"{name} on node {done.node}"
+    context = f"{name} on node {result.node}"
     try:
-        packed = extract_reply(done.stdout)
-        if done.exit_code or not packed:
-            reason, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
-            raise RemoteError.of(f"{context} ended without a result: {reason}", traceback=end)
+        packed = extract_reply(result.stdout)
+        if result.exit_code or not packed:
+            reason, stderr_tail = result.error or "exit code 0", result.stderr[-ERROR_CHARACTERS:]
+            raise RemoteError.of(
+                f"{context} ended without a result: {reason}", traceback=stderr_tail
+            )
         reply = unpack(packed)
         if "error" not in reply:
             return core.values.decode_result(function, reply)

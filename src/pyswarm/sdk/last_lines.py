@@ -20,7 +20,7 @@ from pyswarm.sdk.convergence import Outcomes
 
 LINES = 10
 LINE_CHARACTERS = 500
-TIMEOUT_S = 2.0  # the lines are an extra, so a silent node must not hold up the answer
+TIMEOUT_S = 2.0  # the lines are optional, so an unresponsive node must not delay the result
 
 
 async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]:
@@ -49,10 +49,10 @@ async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -
     task = store.task(explanation.task_id)
     service = store.service(task.service_id) if task is not None else None
     # In a crash loop the replacement runs for a moment, and its note mentions the failure.
-    last = TaskState.RUNNING if explanation.note else TaskState.STARTING
-    if task is not None and service is not None and task.state <= last:
-        slot = core.tasks_of_slot(store, service, task.slot, task.node_id)
-        ended = [task for task in slot if task.state > TaskState.RUNNING]
+    max_state = TaskState.RUNNING if explanation.note else TaskState.STARTING
+    if task is not None and service is not None and task.state <= max_state:
+        slot_tasks = core.tasks_of_slot(store, service, task.slot, task.node_id)
+        ended = [task for task in slot_tasks if task.state > TaskState.RUNNING]
         task = max(ended, key=lambda task: task.created_at, default=None)
     lines = await last_lines(member, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation

@@ -1,7 +1,7 @@
 """Reads the logs of one task, or of a service with all tasks that it gets meanwhile.
 
-Missing lines (their node is down, or their log driver keeps none) do not delay others. Without
-``follow``, an error at the end says that lines are missing.
+A task whose log is unavailable (its node is down, or its log driver keeps none) does not delay the
+other tasks. Without ``follow``, the stream ends with an error that says which logs are missing.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class TaskLine(Serializable):
 
     @property
     def text(self) -> str:
-        """The line as text; bytes that are not UTF-8 are marked."""
+        """The line as a string, with U+FFFD in place of bytes that are not valid UTF-8."""
         return self.data.decode(errors="replace")
 
     def to_dict(self) -> dict[str, Json]:
@@ -155,19 +155,19 @@ class _LogStreamSource:
         member: StoreBackend,
         select_tasks: TaskSelector,
         query: core.LogQuery,
-        is_one: bool,
-        shown: dict[str, bool],
+        is_single_task: bool,
+        display: dict[str, bool],
     ) -> None:
         self._member = member
         self._select_tasks = select_tasks
         self._log_query = query
-        self._is_single_task = is_one
-        self._shown = shown
+        self._is_single_task = is_single_task
+        self._display = display
         self._scope = trio.CancelScope()
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
         self._is_open = False
         self._seen: dict[str, None] = {}
-        self._problem: SwarmError | None = None
+        self._error: SwarmError | None = None
         self._missing: dict[str, None] = {}  # the reasons for missing lines, each once
 
     async def open(self) -> None:
@@ -181,8 +181,8 @@ class _LogStreamSource:
             async with self._send, trio.open_nursery() as nursery:
                 try:
                     await self._follow_tasks(nursery)
-                except SwarmError as problem:
-                    self._problem = problem
+                except SwarmError as error:
+                    self._error = error
 
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each later one."""
@@ -196,13 +196,13 @@ class _LogStreamSource:
             for task in tasks:
                 if task.id in self._seen:
                     continue
-                unplaced = f"task {task.id} has not been scheduled"
+                unplaced_reason = f"task {task.id} has not been scheduled"
                 if not task.node_id or task.state < TaskState.STARTING:
                     pending = True
                     if self._is_single_task and not task.node_id:
-                        self._missing[unplaced] = None
+                        self._missing[unplaced_reason] = None
                     continue
-                self._missing.pop(unplaced, None)
+                self._missing.pop(unplaced_reason, None)
                 self._seen[task.id] = None
                 nursery.start_soon(self._read, task)
             if not self._log_query.follow or (self._is_single_task and not pending):
@@ -224,10 +224,10 @@ class _LogStreamSource:
             await self._member.log_broker.fetch(task.node_id, node.addr, query, put)
         except Unavailable:
             self._missing[f"node {task.node_id} is not available"] = None
-        except SwarmError as problem:
-            self._missing[f"task {task.id}: {problem.message}"] = None
+        except SwarmError as error:
+            self._missing[f"task {task.id}: {error.message}"] = None
             if self._is_single_task:
-                self._problem = problem
+                self._error = error
 
     def _line(self, task: Task, line: core.LogLine) -> TaskLine:
         return TaskLine(
@@ -238,7 +238,7 @@ class _LogStreamSource:
             line.time,
             line.data,
             task.service_id,
-            **self._shown,
+            **self._display,
         )
 
     async def take(self) -> list[TaskLine] | None:
@@ -246,8 +246,8 @@ class _LogStreamSource:
         try:
             return await self._receive.receive()
         except trio.EndOfChannel:
-            if self._problem is not None:
-                raise self._problem from None
+            if self._error is not None:
+                raise self._error from None
             if self._missing and (self._is_single_task or not self._log_query.follow):
                 reasons = list(self._missing)
                 text = INCOMPLETE + ", ".join(reasons)
@@ -279,14 +279,14 @@ class LogOptions(TypedDict, total=False):
     stdout: bool
     """Whether to include standard output."""
     stderr: bool
-    """The streams to read; both by default."""
+    """Whether to include standard error. Both streams are included by default."""
 
 
 def read_logs(
     member: StoreBackend, select_tasks: TaskSelector, options: LogOptions, *, task_id: str = ""
 ) -> Stream[TaskLine]:
-    """Yield the lines of the tasks that ``select_tasks`` finds, as they arrive; of a single task if
-    ``task_id`` is set.
+    """Yield the lines of the tasks that ``select_tasks`` finds, as they arrive. ``task_id`` is set
+    for the log of a single task.
 
     The lines of a task come in order. Lines that the reader has not taken stay on the nodes. If
     lines are missing (a node is down, a log driver keeps none), the stream ends with

@@ -92,9 +92,9 @@ class NodeHandle(Handle[Node], target="node"):
     ) -> None:
         """Move the node's tasks elsewhere, and give it no new ones.
 
-        With ``order="start-first"`` each task runs on until its successor runs on another node and
-        is healthy; with ``"stop-first"`` it stops at once. The order becomes a label of the node
-        (``pyswarm.drain.order``). Without the label it is that of the service's updates. Tasks of
+        With ``order="start-first"`` each task keeps running until its successor is healthy on
+        another node; with ``"stop-first"`` it stops at once. The order becomes a label of the node
+        (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
         global services and jobs stop at once.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
@@ -275,7 +275,7 @@ def _obstacles(
     view: Reader, node: Node, tasks: list[Task], make_scheduler: core.MakeScheduler
 ) -> dict[str, str]:
     """Return, by task id, why tasks cannot leave a drained node without intervention."""
-    waiting: dict[str, list[Task]] = {}  # successors without a place, by service
+    waiting: dict[str, list[Task]] = {}  # unscheduled successors, by service id
     for task in tasks:
         service = view.service(task.service_id)
         if service is not None and core.waits_for_successor(view, service, task, node):

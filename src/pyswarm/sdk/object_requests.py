@@ -137,8 +137,11 @@ class ObjectRequests(ApiObject, target="objects"):
 
 
 async def register_finalizers(backend: Backend) -> None:
-    """Register the finalizers of controllers that began here without a leader. Call this before a
-    removal, which must not overtake them. It covers every kind, because owned objects go too."""
+    """Register the finalizers of controllers that started here while there was no leader.
+
+    Call this before a removal, which would otherwise skip them. It covers every kind, because a
+    removal cascades to owned objects.
+    """
     for kind in sorted(backend.unregistered_finalizers):
         await ObjectRequests(backend)._set_finalizer(kind, True)
 
@@ -229,7 +232,7 @@ class ObjectUpdates:
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)
 
     def close(self) -> None:
-        """Close the present stream."""
+        """Close the current stream."""
         self._batch = []
         if self._stream is not None:
             self._stream.close()

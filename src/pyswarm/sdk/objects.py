@@ -80,7 +80,7 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def running_since(self) -> float | None:
-        """When the controller's present call began, if it has been running for 30 seconds or more;
+        """When the controller's current call began, if it has been running for 30 seconds or more;
         otherwise None."""
         return self._resource.running_since or None
 
@@ -284,11 +284,12 @@ class Objects(ApiObject, Generic[S]):
     def watch(
         self, *, name: str | None = None, label: str | Sequence[str] = ()
     ) -> Stream[ObjectChange[S]]:
-        """Return a stream with a ``create`` for each present object, followed by every change.
+        """Return a stream with a ``create`` for each existing object, followed by every change.
 
-        The present is the start of an ``async with`` block, or else the first read. The stream
-        continues across elections, log compaction and restarts of a daemon, and never repeats a
-        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
+        The objects are listed at the start of an ``async with`` block, or else at the first read.
+        The stream continues across elections, log compaction and restarts of a daemon, and never
+        repeats a change. If changes are no longer available, it resynchronizes and sets
+        ``after_gap``.
 
         ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
         begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
@@ -341,7 +342,7 @@ class _ChangeSource(Generic[S]):
         self._has_listed = self._is_resyncing = self._has_unreported_gap = False
 
     async def open(self) -> None:
-        """List the present objects."""
+        """List the existing objects."""
         await self._receive()
 
     async def take(self) -> list[ObjectChange[S]] | None:

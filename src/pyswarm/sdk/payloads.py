@@ -1,7 +1,7 @@
 """Secrets and configs, which are encrypted (sealed) before they leave this process.
 
-The size is checked while the payload is still plain; requests, the log and the store hold it
-sealed. No call returns a secret: only the tasks that refer to it see its payload.
+The size is checked before encryption; requests, the log and the store hold only the sealed payload.
+No call returns a secret: only the tasks that refer to it see its payload.
 """
 
 from __future__ import annotations
@@ -128,12 +128,12 @@ class _Payloads(Collection[H]):
         """
         name = trimmed(name)
         core.check_name(name)
-        chosen = Driver(driver, driver_options or {}) if driver else None
+        driver_spec = Driver(driver, driver_options or {}) if driver else None
         spec = self.spec_class(
-            name=name, labels=labels or no_labels, templating=templating, driver=chosen
+            name=name, labels=labels or no_labels, templating=templating, driver=driver_spec
         )
         sealed = None
-        if chosen is not None:
+        if driver_spec is not None:
             if data is not None:
                 raise InvalidArgument("pass either a payload or a driver, not both")
             self._member.check_driver(driver)
@@ -146,10 +146,10 @@ class _Payloads(Collection[H]):
 
     async def _seal_payload(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
-        plain = await read_payload(kind, data)
-        core.check_payload_size(kind, len(plain))
-        core.check_payload(plain, templating)
-        return await self._member.seal(plain)
+        plaintext = await read_payload(kind, data)
+        core.check_payload_size(kind, len(plaintext))
+        core.check_payload(plaintext, templating)
+        return await self._member.seal(plaintext)
 
     @writes(prepare=_read_data)
     async def rotate(

@@ -27,7 +27,7 @@ async def pin_image(
     ``force_resolve`` queries it regardless, which is needed when a user has set the image, perhaps
     to the same tag. With ``resolve=False`` the registry is never queried.
     """
-    check_spec(spec, current)  # the refusal must not wait for a registry
+    check_spec(spec, current)  # reject an invalid spec without waiting for a registry
     auth = spec.task.container.registry_auth if spec.task.container is not None else ""
     sealed = sealed_auth(auth)
     if sealed is not None:
@@ -54,10 +54,12 @@ async def _with_sealed_auth(
     ciphertext is reused."""
     container = spec.task.container
     assert container is not None
-    text = ""
-    known = current.task.container.registry_auth if current and current.task.container else ""
-    before = sealed_auth(known)
-    if before is not None and await member.open_sealed(before) == auth.encode():
-        text = known
-    text = text or auth_text(await member.seal(auth.encode()))
-    return with_container(spec, registry_auth=text)
+    encoded = ""
+    current_auth = (
+        current.task.container.registry_auth if current and current.task.container else ""
+    )
+    current_sealed = sealed_auth(current_auth)
+    if current_sealed is not None and await member.open_sealed(current_sealed) == auth.encode():
+        encoded = current_auth
+    encoded = encoded or auth_text(await member.seal(auth.encode()))
+    return with_container(spec, registry_auth=encoded)

@@ -23,11 +23,11 @@ class Follower(Serializable):
     state: str
     """``probe``, ``replicate`` or ``snapshot``: how it is being brought up to date."""
     lag: int
-    """Entries that it lacks."""
+    """The number of log entries that it lacks."""
     reachability: str
     """Whether it answers the leader."""
     heard_ago_s: float | None
-    """Seconds since it last answered; None: not in this term."""
+    """Seconds since it last answered, or None if it has not answered in this term."""
 
 
 @exported_by("pyswarm")
@@ -38,7 +38,7 @@ class LogStatus(Serializable):
     member_id: int
     """This manager's id in the Raft group."""
     epoch: int
-    """New after the swarm was restored, or started again with ``force_new_cluster``."""
+    """The identity of the Raft group. It changes after a restore or ``force_new_cluster``."""
     role: str
     """``leader``, ``follower``, ``candidate`` …"""
     term: int
@@ -66,6 +66,8 @@ class LogStatus(Serializable):
     followers: tuple[Follower, ...]
     """The followers; empty unless this member is the leader."""
     disk: Histogram | None
-    """How long each group of writes and its sync took, since the start; None in memory."""
+    """How long each batch of writes took, including its sync, since this member started. It is None
+    if the state is kept in memory."""
     disk_error: str
-    """Why this member cannot write now, so neither leads nor votes; "" if it can."""
+    """Why this member cannot write to its disk, or "" if it can. While it cannot, it neither leads
+    nor votes."""

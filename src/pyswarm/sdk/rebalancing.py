@@ -65,17 +65,17 @@ class RebalanceWatcher:
         """Return whether all successors in progress wait for addresses that no task will
         release."""
         old_tasks = filter(None, (view.task(move.task_id) for move in moving))
-        coming = [
+        successors = [
             successor
             for old in old_tasks
             for successor in core.successors(view, old)
             if core.is_wanted(successor)
         ]
-        if not coming or any(task.state is not TaskState.NEW for task in coming):
+        if not successors or any(task.state is not TaskState.NEW for task in successors):
             return False
-        obstacles = [core.lasting_obstacles(view, [task], core.Scheduler) for task in coming]
+        obstacles = [core.lasting_obstacles(view, [task], core.Scheduler) for task in successors]
         if all(obstacles):
-            name = f"{coming[0].service_name}.{coming[0].slot}"
+            name = f"{successors[0].service_name}.{successors[0].slot}"
             self._failure = f"{name} moves once an address is free: {obstacles[0][0].reason}"
         return all(obstacles)
 
@@ -87,11 +87,11 @@ class RebalanceWatcher:
             ):
                 self._made[move] = None
             return False
-        tried = core.successors(view, old)
-        if any(map(core.is_wanted, tried)):
+        successors = core.successors(view, old)
+        if any(map(core.is_wanted, successors)):
             return True
-        if tried and not self._failure:
-            reason = tried[-1].err or tried[-1].message
+        if successors and not self._failure:
+            reason = successors[-1].err or successors[-1].message
             self._failure = f"{move.service}.{move.slot} could not move to {move.target}: {reason}"
         return bool(old.move_to)
 
@@ -113,13 +113,15 @@ async def rebalance(
 ) -> Rebalanced:
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
     names = (services,) if isinstance(services, str) else tuple(services or ())
-    now, make = SystemClock().realtime(), member.make_scheduler
-    moves = await member.read(lambda store: core.plan_moves(store, names, max_moves, now, make))
+    now, make_scheduler = SystemClock().realtime(), member.make_scheduler
+    moves = await member.read(
+        lambda store: core.plan_moves(store, names, max_moves, now, make_scheduler)
+    )
     if dry_run or not moves:
         return Rebalanced(moves)
     await member.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
     version = (await member.barrier()).version
-    watch = RebalanceWatcher(moves, version)
+    watcher = RebalanceWatcher(moves, version)
     return await member.wait_until(
-        watch.check, timeout=timeout, late=lambda: watch.timeout_error(timeout or 0.0)
+        watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
     )

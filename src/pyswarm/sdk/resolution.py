@@ -37,10 +37,10 @@ class Resolved(Serializable):
     name: str
     """The name that was looked up."""
     addresses: tuple[str, ...]
-    """Its addresses. It is empty if no task runs and is healthy."""
+    """Its addresses. There are none unless some task is running and healthy."""
     is_reachable: bool = True
-    """Whether this process can connect to them. That needs a task of this node that is on the
-    network and shares the host's own network."""
+    """Whether this process can connect to them. It can if this node has a task on that network, and
+    the task shares the host's network namespace."""
 
     @property
     def address(self) -> str:
@@ -58,16 +58,20 @@ class Resolved(Serializable):
 
 
 async def resolve(member: StoreBackend, name: str) -> Resolved:
-    """Find the addresses of ``name``. Raises ``NotFound``, which names the nearest name."""
+    """Find the addresses of ``name``. Raises ``NotFound``, which suggests a similar name."""
     member = require_node(member, "resolve")
-    wanted = trimmed(name).rstrip(".").lower()
-    local_names, id = member.names, member.node_id
+    normalized = trimmed(name).rstrip(".").lower()
+    local_names, node_id = member.names, member.node_id
     if member.is_manager:
         return await member.read(
-            lambda store: _look_up(candidate_names(store, wanted), local_names, id, wanted, store)
+            lambda store: _look_up(
+                candidate_names(store, normalized), local_names, node_id, normalized, store
+            )
         )
     member.check_alive()
-    return _look_up(local_names, local_names, id, wanted, None)  # a worker has no store to read
+    return _look_up(
+        local_names, local_names, node_id, normalized, None
+    )  # a worker has no store to read
 
 
 def candidate_names(store: Reader, name: str) -> core.Names:
@@ -77,11 +81,11 @@ def candidate_names(store: Reader, name: str) -> core.Names:
     for service in _candidates(store, name):
         for id in dict.fromkeys([network.target for network in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
-            own_network = core.service_on(id, service)
+            entry = core.service_on(id, service)
             tasks = [core.task_on(id, task, store) for task in store.tasks_of_service(service.id)]
             updates[id] = attrs.evolve(
                 before,
-                services=(*before.services, *([own_network] if own_network is not None else [])),
+                services=(*before.services, *([entry] if entry is not None else [])),
                 members=(*before.members, *[task for task in tasks if task is not None]),
             )
     view.learn(updates.values(), full=True)
@@ -90,17 +94,17 @@ def candidate_names(store: Reader, name: str) -> core.Names:
 
 def _candidates(store: Reader, name: str) -> list[Service]:
     base = name.removeprefix(core.TASKS)
-    if (found := store.by_name("service", base)) is not None:
-        return [found]
+    if (named := store.by_name("service", base)) is not None:
+        return [named]
     labels = base.split(".")
-    task = next((one for label in labels if (one := store.task(label)) is not None), None)
+    task = next((match for label in labels if (match := store.task(label)) is not None), None)
     if task is not None and (owner := store.service(task.service_id)) is not None:
         return [owner]
-    suggestion = (base, base.rpartition(".")[0])
+    possible_names = (base, base.rpartition(".")[0])
     return [
         service
         for service in store.services()
-        if any(candidate in suggestion for candidate in _names_of(service))
+        if any(candidate in possible_names for candidate in _names_of(service))
     ]
 
 
@@ -114,15 +118,15 @@ def _look_up(
     names: core.Names, local_names: core.Names, node_id: str, name: str, store: Reader | None
 ) -> Resolved:
     for id in names.view.networks:
-        own_network = local_names.view.networks.get(id)
-        node = own_network.members.get(node_id) if own_network is not None else None
+        local_network = local_names.view.networks.get(id)
+        node = local_network.members.get(node_id) if local_network is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
-        is_here = own_network is not None and (node is None or not node.host)
-        result = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
+        is_reachable = local_network is not None and (node is None or not node.host)
+        result = core.answer(names, core.Asker((id,), on_loopback=is_reachable), name)
         if result is not None and result.exists:
             records = result.more or result.records
             addresses = tuple([record.value for record in records if record.is_address])
-            return Resolved(name, addresses, is_here)
+            return Resolved(name, addresses, is_reachable)
     raise _not_found_error(name, local_names, store)
 
 
@@ -140,6 +144,6 @@ def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -
         known = (
             service_name for service in store.services() for service_name in _names_of(service)
         )
-    near = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
-    suggestion = f", did you mean {near[0]}?" if near else ""
+    matches = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
+    suggestion = f", did you mean {matches[0]}?" if matches else ""
     return NotFound(f"no service or task is called {name}{suggestion}")

@@ -95,8 +95,8 @@ async def rotate(
             hint="the running updates continue, and the old version still exists",
         )
 
-    begin = partial(_run_rotation, member, kind, name, sealed, remove_old)
-    return await with_timeout(begin, timeout, timeout_error)
+    run = partial(_run_rotation, member, kind, name, sealed, remove_old)
+    return await with_timeout(run, timeout, timeout_error)
 
 
 async def _run_rotation(
@@ -119,13 +119,13 @@ async def _run_rotation(
         for version in versions
         if version is old or any(_refers_to(user.spec.task, version) for user in users)
     ]
-    results: dict[str, str] = {}
+    failures: dict[str, str] = {}
     refusals: dict[str, SwarmError] = {}
     with first_error():
         async with trio.open_nursery() as nursery:
             for service in users:
                 nursery.start_soon(
-                    _migrate_service, member, service.id, ids, new, results, refusals
+                    _migrate_service, member, service.id, ids, new, failures, refusals
                 )
     if users and len(refusals) == len(users):
         with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
@@ -135,7 +135,7 @@ async def _run_rotation(
         if not isinstance(refusal, FailedPrecondition | InvalidArgument):
             refusal.add_note(f"other services were moved to {kind} {next_name}")
             raise refusal
-    failed = [results[service.id] for service in users if results.get(service.id)]
+    failed = [failures[service.id] for service in users if failures.get(service.id)]
     if failed:
         raise FailedPrecondition(
             f"{kind} {next_name} was not rolled out to every service: {'; '.join(failed)}",
@@ -159,17 +159,17 @@ async def _migrate_service(
     service_id: str,
     old: Collection[str],
     new: core.Payload,
-    results: dict[str, str],
+    failures: dict[str, str],
     refusals: dict[str, SwarmError],
 ) -> None:
-    """Update one service and wait for the outcome. A failure is added to ``results``, and to
+    """Update one service and wait for the outcome. A failure is added to ``failures``, and to
     ``refusals`` too if the update was refused."""
     try:
         service = await _update(member, service_id, old, new)
     except SwarmError as error:
         if error.details.get("outcome") == "unknown":
             raise
-        results[service_id], refusals[service_id] = str(error), error
+        failures[service_id], refusals[service_id] = str(error), error
         return
     if service is None:
         return
@@ -183,7 +183,7 @@ async def _migrate_service(
     except NotFound:
         return  # the service was removed meanwhile, so it no longer uses the old version
     if not isinstance(outcome, core.Converged):
-        results[service_id] = f"{service.spec.name}: {outcome.reason}"
+        failures[service_id] = f"{service.spec.name}: {outcome.reason}"
 
 
 async def _update(

@@ -1,8 +1,8 @@
 """Scales a service by a rule, for the duration of a block.
 
 The rule is a function of the program, and runs in the program's own loop. Its decision is sent as
-the same request as ``service.scale``, with the reason. How a decision is limited is in
-:mod:`pyswarm.orchestrator.autoscale`.
+the same request as ``service.scale``, with the reason. :mod:`pyswarm.orchestrator.autoscale`
+applies the bounds and the cooldown.
 """
 
 from __future__ import annotations
@@ -47,28 +47,28 @@ class Autoscaler(ApiObject):
         self._changed_at = float("-inf")
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
-        self._problem = ""
+        self._last_error = ""
 
     @local
     async def run(self) -> None:
-        """Ask the rule repeatedly, until the service is removed."""
+        """Apply the rule periodically, until the service is removed."""
         while True:
             await trio.sleep(self._every)
             try:
                 await self._apply_rule()
-                self._problem = ""
-            except NotFound as gone:
-                self.last = str(gone)
+                self._last_error = ""
+            except NotFound as error:
+                self.last = str(error)
                 return
-            # Including errors of the rule; the service stays unchanged.
-            except Exception as problem:
-                self._record_error(problem)
+            # This includes errors of the rule. The service stays unchanged.
+            except Exception as error:
+                self._record_error(error)
 
-    def _record_error(self, problem: Exception) -> None:
-        self.last = exception_text(problem)
-        if self.last != self._problem:
-            self._problem = self.last
-            fields = {"service": self.service.name, "error": self.last, "exc": problem}
+    def _record_error(self, error: Exception) -> None:
+        self.last = exception_text(error)
+        if self.last != self._last_error:
+            self._last_error = self.last
+            fields = {"service": self.service.name, "error": self.last, "exc": error}
             log_event(self._backend.node_id, "autoscale.failed", "warning", fields)
 
     async def _apply_rule(self) -> None:
@@ -101,9 +101,9 @@ class Autoscaler(ApiObject):
         now, before = trio.current_time(), self._cpu
         self._cpu = {usage.task_id: (now, usage.cpu_seconds) for usage in usages}
         cpu = {
-            usage.task_id: max(usage.cpu_seconds - before[usage.task_id][1], 0.0) / passed
+            usage.task_id: max(usage.cpu_seconds - before[usage.task_id][1], 0.0) / elapsed
             for usage in usages
-            if usage.task_id in before and (passed := now - before[usage.task_id][0]) > 0
+            if usage.task_id in before and (elapsed := now - before[usage.task_id][0]) > 0
         }
         memory = {usage.task_id: usage.memory_bytes for usage in usages}
         return core.load_of(service, cpu, memory, len(running))
@@ -139,8 +139,8 @@ class ScalingOptions:
 async def autoscale(
     services: Any, service: Any, options: ScalingOptions
 ) -> AsyncIterator[Autoscaler]:
-    """Scale a service (a handle or a name) during this block. Raises what the first measurement
-    raises."""
+    """Scale a service (a handle or a name) during this block. An error of the first measurement is
+    raised to the caller."""
     scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
     await scaler.measure()
     async with run_alongside(scaler.run):

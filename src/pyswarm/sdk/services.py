@@ -95,8 +95,8 @@ class ServiceHandle(Handle[Service], target="service"):
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
 
-        ``because`` is for programs that scale by themselves: the events give it as the reason, an
-        update in progress or paused stays as it is, and a rollback does not undo the change.
+        ``because`` is for programs that autoscale a service. The events report it as the reason, a
+        running or paused update is not affected, and a rollback does not undo the change.
         """
         _check_count(replicas)
 
@@ -178,7 +178,7 @@ class ServiceHandle(Handle[Service], target="service"):
     @chained
     @writes
     async def force_update(self) -> None:
-        """Replace every task by a new one of the same spec, rolling."""
+        """Start a rolling update that replaces every task, although the spec is the same."""
 
         def change(current: Service) -> core.UpdateService:
             number = current.spec.task.force_update + 1
@@ -202,12 +202,12 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @reads
     async def running(self) -> list[TaskHandle]:
-        """Return the service's tasks that run and should run."""
+        """Return the service's tasks that are running and are not being shut down."""
         return [task for task in await self.tasks() if task.is_running]
 
     @reads
     async def usage(self) -> list[core.TaskUsage]:
-        """Measure the service's running tasks. Those whose node does not answer are left out."""
+        """Measure the service's running tasks. A task whose node does not answer is left out."""
         member = require_node(self._backend, "usage")
         return await member.usage_broker.usage_of([task.value for task in await self.running()])
 
@@ -219,7 +219,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
         ``monitored``, every task must also have run for the service's monitor period (5 s without
-        one), and three failures in one slot are ``Failed``. Raises ``DeadlineExceeded`` after
+        one), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded`` after
         ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
         member = self._member
@@ -257,18 +257,18 @@ class ServiceHandle(Handle[Service], target="service"):
         """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
         come: ``async for step in service.update_progress(): print(step)``.
 
-        Ends when the last monitor period is over too, or when the update failed or is blocked: the
-        last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
+        The stream ends after the last monitor period, or when the update has failed or is blocked.
+        The last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
         """
         return Stream(self._member.loop, UpdateSource(self._member, self.value))
 
     @reads
     async def explain(self) -> tuple[core.Explanation, ...]:
-        """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
+        """Explain why each task that should run is on its node, or has none. Pending tasks come
         first."""
-        make, now = self._member.make_scheduler, SystemClock().realtime()
+        make_scheduler, now = self._member.make_scheduler, SystemClock().realtime()
         explanations = await self._member.read(
-            lambda s: core.explain_service(s, self._current(s), make, now)
+            lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
         )
         return await all_with_last_lines(self._member, explanations)
 
@@ -317,7 +317,7 @@ class Services(Collection[ServiceHandle], target="services"):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.ServiceOptions`); its tasks are made in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit.
 
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
@@ -400,7 +400,7 @@ async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> Service
         return spec
 
     def look_up(store: Reader) -> ServiceSpec:
-        def found(reference: Reference) -> Any:
+        def with_id(reference: Reference) -> Any:
             kind, id, name, _ = reference_parts(reference)
             if id:
                 return reference
@@ -408,7 +408,7 @@ async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> Service
             return with_id_and_name(reference, existing.id, existing.spec.name)
 
         linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
-        return attrs.evolve(linked, task=with_references(linked.task, found))
+        return attrs.evolve(linked, task=with_references(linked.task, with_id))
 
     return await member.read(look_up)
 

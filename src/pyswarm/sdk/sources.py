@@ -32,7 +32,7 @@ class PayloadReader(Protocol):
 
 
 Source = bytes | bytearray | memoryview | str | os.PathLike[str] | PayloadReader
-"""Text is the payload itself (as UTF-8); a file is given as a ``pathlib.Path``."""
+"""A string is the payload itself (as UTF-8); a file is given as a ``pathlib.Path``."""
 
 
 async def read_payload(kind: core.Kind, source: Source) -> bytes:
@@ -80,24 +80,29 @@ async def _read_all(kind: core.Kind, reader: Any) -> bytes:
 
 T = TypeVar("T")
 
-KEYWORDS = ("mounts", "mount_add")
+MOUNT_KEYWORDS = ("mounts", "mount_add")
 
 
 def with_host_paths(arguments: T) -> T:
     """Return a service's spec, or its keywords, with absolute sources of bind mounts: ``./data`` is
-    relative to the calling program, whose directory the nodes do not know. Everything else stays,
-    to be checked later. Raises ``InvalidArgument`` for an invalid mount.
+    relative to the calling program, whose directory the nodes do not know. Other values are
+    left for later validation. Raises ``InvalidArgument`` for an invalid mount.
     """
     result: Any = arguments
     if isinstance(arguments, ServiceSpec) and arguments.task.container is not None:
-        mounts = tuple(map(_absolute, arguments.task.container.mounts))
+        mounts = tuple(map(_with_absolute_source, arguments.task.container.mounts))
         if mounts != arguments.task.container.mounts:
             result = with_container(arguments, mounts=mounts)
     elif isinstance(arguments, Mapping):
-        listed = {
-            key: arguments[key] for key in KEYWORDS if isinstance(arguments.get(key), (list, tuple))
+        mount_lists = {
+            key: arguments[key]
+            for key in MOUNT_KEYWORDS
+            if isinstance(arguments.get(key), (list, tuple))
         }
-        result = {**arguments, **{key: [*map(_absolute, each)] for key, each in listed.items()}}
+        result = {
+            **arguments,
+            **{key: [*map(_with_absolute_source, values)] for key, values in mount_lists.items()},
+        }
     return result  # type: ignore[no-any-return]
 
 
@@ -106,8 +111,8 @@ async def resolve_host_paths(_: object, arguments: dict[str, Any]) -> None:
     arguments.update({name: with_host_paths(value) for name, value in arguments.items()})
 
 
-def _absolute(given: str | Mount) -> Mount:
-    mount = parse_mount(given)
+def _with_absolute_source(value: str | Mount) -> Mount:
+    mount = parse_mount(value)
     if mount.type is not MountType.BIND or not mount.source or mount.source.startswith("/"):
         return mount
     return attrs.evolve(mount, source=os.path.abspath(os.path.expanduser(mount.source)))

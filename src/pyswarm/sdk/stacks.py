@@ -119,8 +119,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     kind = "stack"
     value: core.DeployedStack
     warnings: tuple[str, ...] = ()
-    """Settings in the files of the last deployment that swarm mode does not have, and images that
-    could not be pinned."""
+    """Warnings from the last deployment, about settings that swarm mode does not support and images
+    that could not be pinned."""
 
     # The attributes of ``value``, which the handle forwards.
     networks: tuple[Network, ...]
@@ -171,7 +171,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         outcomes = await wait_stable(
             self._member,
             stack_watcher.check,
-            lambda outcomes: stack_watcher.unproven_s(outcomes, self._member.now()),
+            lambda outcomes: stack_watcher.monitor_time_left(outcomes, self._member.now()),
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
@@ -181,17 +181,17 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     async def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
         the deployment created are removed, those that it removed are recreated, and the others get
-        their previous specs. If a service was changed since by other means, only that is undone. A
-        second rollback goes forward again.
+        their previous specs. If a service was changed by other means since then, only that change
+        is undone. A second rollback undoes the first.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
-        ask = partial(
+        build_request = partial(
             core.rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
         )
 
         async def attempt() -> Together:
-            request = await self._member.read(ask)
+            request = await self._member.read(build_request)
             await self._member.request(request)
             return request
 
@@ -224,47 +224,48 @@ class _StackWatcher:
             for service in services
         }
         self._monitored = monitored
-        self._found: dict[str, core.Outcome | None] = {}
+        self._outcomes: dict[str, core.Outcome | None] = {}
 
     def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
-        found = {
+        by_service = {
             name: watcher.check(view)
             or core.repeated_failure(
                 view, view.by_name("service", name), only_rejected=not self._monitored
             )
             for name, watcher in self._watchers.items()
         }
-        if any(isinstance(result, core.Failed | core.Blocked) for result in found.values()):
-            # A service is created after those that it waits for.
-            for name, outcome in found.items():
-                found[name] = _check_crash_loop(view, outcome) or _blocked_by_dependency(
-                    view, name, found
+        if any(isinstance(result, core.Failed | core.Blocked) for result in by_service.values()):
+            # One pass is enough, because a service is created after its dependencies.
+            for name, outcome in by_service.items():
+                by_service[name] = _check_crash_loop(view, outcome) or _blocked_by_dependency(
+                    view, name, by_service
                 )
-        self._found = found
-        outcomes = tuple(result for result in found.values() if result is not None)
-        return outcomes if len(outcomes) == len(found) else None
+        self._outcomes = by_service
+        outcomes = tuple(result for result in by_service.values() if result is not None)
+        return outcomes if len(outcomes) == len(by_service) else None
 
-    def unproven_s(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
+    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, one
         second is enough for the others, so that their early failures are reported too."""
-        running = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
-        monitored = self._monitored and len(running) == len(outcomes)
+        converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
+        monitored = self._monitored and len(converged) == len(outcomes)
         period = None if monitored else MIN_UPTIME_S
-        return max((core.monitor_time_left(task, now, period) for task in running), default=0.0)
+        times_left = (core.monitor_time_left(outcome, now, period) for outcome in converged)
+        return max(times_left, default=0.0)
 
     def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
-        in_progress = [name for name, outcome in self._found.items() if outcome is None]
-        description = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
+        in_progress = [name for name, outcome in self._outcomes.items() if outcome is None]
+        parts = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
         decided = StackOutcome(
-            stack, tuple(outcome for outcome in self._found.values() if outcome is not None)
+            stack, tuple(outcome for outcome in self._outcomes.values() if outcome is not None)
         )
-        description += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
-        if (more := len(description) - SHOWN_MAX) > 0:
-            description[SHOWN_MAX:] = [f"and {more} more"]
+        parts += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
+        if (more := len(parts) - SHOWN_MAX) > 0:
+            parts[SHOWN_MAX:] = [f"and {more} more"]
         return DeadlineExceeded(
-            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(description)}",
+            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(parts)}",
             details={"services": in_progress},
         )
 
@@ -284,14 +285,14 @@ def _blocked_by_dependency(
 ) -> core.Blocked | None:
     """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
-    others = core.awaited_services(view, service)
+    dependency_ids = core.awaited_services(view, service)
     stuck = [
         outcome.service
         for outcome in outcomes.values()
         if isinstance(outcome, core.Failed | core.Blocked)
     ]
     return core.blocked_by_dependencies(
-        service, [service for service in stuck if service.id in others]
+        service, [service for service in stuck if service.id in dependency_ids]
     )
 
 
@@ -299,10 +300,10 @@ async def remove_unused_networks(member: StoreBackend, request: Together) -> Non
     """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
     changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
-        rest = await member.read(lambda store: core.remaining_network_removals(store, request))
-        if rest.steps:
+        removals = await member.read(lambda store: core.remaining_network_removals(store, request))
+        if removals.steps:
             with suppress(*CONFLICT_ERRORS):
-                await member.request(rest)
+                await member.request(removals)
 
 
 async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -> None:
@@ -315,7 +316,7 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
         await member.request(Together((*services, *secrets, *configs)))
     ids = [service.id for service in stack.services]
 
-    def is_quiet(view: Reader) -> bool | None:
+    def tasks_are_gone(view: Reader) -> bool | None:
         tasks = (task for id in ids for task in view.tasks_of_service(id))
         return None if any(not core.is_on_down_node(view, task) for task in tasks) else True
 
@@ -325,7 +326,7 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
             hint="they are being stopped; remove the stack again for its networks",
         )
 
-    await member.wait_until(is_quiet, timeout=timeout, late=timeout_error)
+    await member.wait_until(tasks_are_gone, timeout=timeout, late=timeout_error)
     if stack.networks:
         await member.request(
             Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
@@ -412,20 +413,20 @@ class Stacks(Collection[StackHandle], target="stacks"):
         profiles: Sequence[str] | None = None,
     ) -> core.StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
-        that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
-        there are any. Contents of secrets and configs never show.
+        that changes, and which tasks would stop and start, and where. The result is false if
+        nothing would change. It never includes the contents of secrets or configs.
         """
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
         draft = await self._draft(stack, prune, resolve_image, is_preview=True)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
-        now, make = SystemClock().realtime(), self._member.make_scheduler
+        now, make_scheduler = SystemClock().realtime(), self._member.make_scheduler
         is_own, admission = supports(self._backend, "own_store"), self._member.admission
         try:
             changes = await self._member.read(
                 lambda store: core.changes_of(
-                    store, draft.steps, now, rng, make, is_own=is_own, admission=admission
+                    store, draft.steps, now, rng, make_scheduler, is_own=is_own, admission=admission
                 )
             )
         except SwarmError as error:
@@ -435,10 +436,10 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
     @reads
     async def export(self, name: str, *, everything: bool = False) -> core.ExportedStack:
-        """Return the compose file of a stack, and a list of what must be added by
-        hand: contents of secrets cannot be read, and some settings have no key.
+        """Return the compose file of a stack, and a list of what must be added by hand.
 
-        With ``everything`` it has all services of the swarm, as the stack ``name``. Raises
+        The contents of secrets cannot be read, and some settings have no key in compose files. With
+        ``everything``, all services of the swarm are exported as the stack ``name``. Raises
         ``NotFound``.
         """
         name = trimmed(name)
@@ -497,7 +498,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
     async def list(
         self, *, stale: bool = False, **filters: Unpack[ListFilters]
     ) -> list[StackHandle]:
-        """Return all stacks by name, also those of the docker CLI."""
+        """Return all stacks, sorted by name, including those that the docker CLI deployed."""
         if filters:
             raise InvalidArgument("stacks have no filters")
         stacks = await self._member.read(core.deployed_stacks, stale=stale)
@@ -516,20 +517,20 @@ def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
     """Return the steps of a draft without payloads and credentials, which are sealed differently
     each time."""
 
-    def plain(step: Step) -> Any:
+    def without_sealed_data(step: Step) -> Any:
         if isinstance(step, CreateSecret | CreateConfig):
             return attrs.evolve(step, payload=None)
         if isinstance(step, CreateService | UpdateService) and step.spec is not None:
             return attrs.evolve(step, spec=with_auth(step.spec, ""))
         return step
 
-    return tuple(map(plain, draft.steps))
+    return tuple(map(without_sealed_data, draft.steps))
 
 
 def _with_location(error: SwarmError, stack: core.Stack) -> SwarmError:
     """Return the error with the file and line that it is about."""
-    about: Any = (error.details.get("kind"), error.details.get("name"))
-    location = stack.places.get(about)
+    key: Any = (error.details.get("kind"), error.details.get("name"))
+    location = stack.places.get(key)
     if location is not None:
         located = location.refuse(error.message)
         error.message = located.message

@@ -72,7 +72,7 @@ class Status(Serializable):
     tasks: Mapping[str, int]
     """Number of tasks by observed state."""
     lag_s: float
-    """How late the loop woke this node recently, in seconds."""
+    """The recent lag of this node's event loop, in seconds."""
     log: LogStatus | None
     """This manager's replica of the managers' log; None on a worker."""
     counters: Mapping[str, float]
@@ -80,7 +80,7 @@ class Status(Serializable):
     objects: Mapping[str, int] = {}
     """Number of networks, secrets and configs."""
     times: Mapping[str, Histogram] = {}
-    """How long this manager's work took: ``transactions`` and ``starts`` of tasks while it led,
+    """This manager's latencies: ``transactions`` and ``starts`` of tasks while it was the leader,
     ``snapshots``, ``writes`` (requests made here), and ``reads`` that had to ask the leader."""
     stale_since: float | None = attrs.field(default=None, metadata=since(3))
     """On a manager without a leader, the time up to which its copy of the state is known to have

@@ -32,7 +32,7 @@ class Source(Protocol[T_co]):
     """The source of a stream. Its methods are called in the node's loop."""
 
     async def open(self) -> None:
-        """Start; called before the first ``take``, and again only if it did not return."""
+        """Start the source, before the first ``take``. It is called again only if it raised."""
         ...
 
     async def take(self) -> Sequence[T_co] | None:
@@ -60,7 +60,9 @@ class Stream(Generic[T]):
         self._items: deque[T] = deque()
         self._is_opened = False
         self._is_closed = False
-        self._is_iterated = self._is_managed = self._is_abandoned = False
+        self._is_iterated = False  # whether it is read by `async for`
+        self._is_managed = False  # whether an `async with` block will close it
+        self._is_abandoned = False  # whether its reader was cancelled; see `_abandon`
         self._readers: list[trio.CancelScope] = []
         self._read_lock = trio.Lock()
         self._items_since_yield = 0  # items fetched since this stream last yielded to the loop

@@ -97,12 +97,12 @@ async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
     """Replace the join token for ``role``; the old one becomes invalid."""
     wanted = _role(role)
     token = core.JoinToken.parse(await join_token(member, wanted)).rotated()
-    text = str(token)
+    new_token = str(token)
 
     def make(swarm: Swarm) -> UpdateSwarm:
         if wanted is Role.MANAGER:
-            return UpdateSwarm(swarm.version, swarm.spec, rotate_manager_token=text)
-        return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=text)
+            return UpdateSwarm(swarm.version, swarm.spec, rotate_manager_token=new_token)
+        return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=new_token)
 
     root = (await change_swarm(member, make)).root_ca  # Docker's managers generate their own token
     return root.manager_token if wanted is Role.MANAGER else root.worker_token
@@ -114,7 +114,7 @@ RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slo
 
 async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
-    _with_settings(SwarmSpec(), settings)
+    _with_settings(SwarmSpec(), settings)  # validates the settings before anything is read
     written = await change_swarm(
         member,
         lambda swarm: with_fresh_key(
@@ -123,8 +123,8 @@ async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     )
     if "autolock" in settings:
         await member.wait_unlock_key_in_use(written)
-    shown: Swarm = without_secrets(written)
-    return shown
+    redacted: Swarm = without_secrets(written)
+    return redacted
 
 
 async def reschedule(member: StoreBackend) -> None:
@@ -152,7 +152,8 @@ async def remove_plugin(member: StoreBackend, name: str) -> None:
 
     async def attempt() -> None:
         swarm = await member.read(lambda store: store.swarm)
-        core.without_plugin(member.store, name)  # an empty name would mean "none" in the request
+        # Validate the name here, because the request would treat an empty one as "remove nothing".
+        core.without_plugin(member.store, name)
         await member.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
 
     await retry_on_conflict(attempt)
@@ -167,19 +168,19 @@ async def plan(
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
-    def ask(store: Store) -> core.Prediction:
-        now, make = SystemClock().realtime(), member.make_scheduler
+    def predict(store: Store) -> core.Prediction:
+        now, make_scheduler = SystemClock().realtime(), member.make_scheduler
         return core.Prediction(
             store,
             changes,
             now,
             rng,
-            make,
+            make_scheduler,
             is_own=supports(member, "own_store"),
             admission=member.admission,
         )
 
-    prediction = await member.read(ask)
+    prediction = await member.read(predict)
     # A long update takes many turns, during which the node must keep running.
     for _ in prediction.settle_in_steps():
         await trio.lowlevel.checkpoint()
@@ -189,16 +190,16 @@ async def plan(
 async def explain(
     member: StoreBackend, what: Handle[Any] | Task | Service | str
 ) -> core.Explanation | tuple[core.Explanation, ...]:
-    """Explain the placement of a task; of a service, that of each of its tasks."""
+    """Explain the placement of a task, or of each task of a service."""
     id = what if isinstance(what, str) else what.id
-    make, now = member.make_scheduler, SystemClock().realtime()
+    make_scheduler, now = member.make_scheduler, SystemClock().realtime()
 
-    def ask(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
+    def read_explanation(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
         if (task := store.task(id)) is not None:
-            return core.explain_task(store, task, make, now)
-        return core.explain_service(store, core.find(store, "service", id), make, now)
+            return core.explain_task(store, task, make_scheduler, now)
+        return core.explain_service(store, core.find(store, "service", id), make_scheduler, now)
 
-    result = await member.read(ask)
+    result = await member.read(read_explanation)
     if isinstance(result, core.Explanation):
         return await with_last_lines(member, result)
     return await all_with_last_lines(member, result)

@@ -49,7 +49,7 @@ class SyncProxy:
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         target = self._require_wrapped(name)
-        # Such a method also works after the node's loop has ended.
+        # A `_blocking_NAME` method (see `in_caller`) also works after the node's loop has ended.
         if blocking_method := getattr(type(target), f"_blocking_{name}", None):
             return blocking_method(target, *args, **kwargs)
         converted = {key: to_async(value) for key, value in kwargs.items()}
@@ -185,7 +185,7 @@ class Startable(SyncProxy, Generic[T]):
     _hosted: HostedBlock[Any] | None = None
 
     def __init__(self, portal: TrioLoop | None, block: AbstractAsyncContextManager[Any]) -> None:
-        super().__init__(cast("TrioLoop", portal), None)  # without one, entering creates a loop
+        super().__init__(cast("TrioLoop", portal), None)  # without a loop, entering creates one
         self._block = block
 
     def start(self) -> T:
@@ -264,23 +264,23 @@ def blocking_class(cls: type) -> type[SyncProxy]:
     ]
     if Closeable in cls.__bases__:
         bases.append(Block)
-    content: dict[str, Any] = {"__doc__": cls.__doc__, "__module__": MODULE}
+    namespace: dict[str, Any] = {"__doc__": cls.__doc__, "__module__": MODULE}
     if Generic in cls.__bases__:  # for annotations such as ObjectHandle[Database]
-        content["__class_getitem__"] = classmethod(GenericAlias)
+        namespace["__class_getitem__"] = classmethod(GenericAlias)
     for name, member in vars(cls).items():
         if name == "__aiter__":
-            content["__iter__"] = _method(name, member)
+            namespace["__iter__"] = _method(name, member)
         elif name in ("__getitem__", "__call__"):
-            content[name] = _method(name, member)
+            namespace[name] = _method(name, member)
         elif name.startswith("_") or name in ("start", "aclose"):
             continue
         elif isinstance(member, classmethod):
-            content[name] = classmethod(_constructor(cls, member.__func__))
+            namespace[name] = classmethod(_constructor(cls, member.__func__))
         elif isinstance(member, property | functools.cached_property):
-            content[name] = _property(name, member)
+            namespace[name] = _property(name, member)
         elif inspect.isfunction(member):
-            content[name] = _method(name, member)
-    return type(cls.__name__, tuple(bases) or (SyncProxy,), content)
+            namespace[name] = _method(name, member)
+    return type(cls.__name__, tuple(bases) or (SyncProxy,), namespace)
 
 
 def _method(name: str, function: Callable[..., Any]) -> Callable[..., Any]:

@@ -80,7 +80,7 @@ class TaskHandle(Handle[Task], target="task"):
 
     @property
     def is_running(self) -> bool:
-        """Whether the task was last seen running and should run."""
+        """Whether the task was running when it was last read, and was not being shut down."""
         task = self.value
         wanted = (TaskState.RUNNING, TaskState.COMPLETE)  # the task of a job runs to completion
         return task.state is TaskState.RUNNING and task.desired_state in wanted
@@ -88,9 +88,9 @@ class TaskHandle(Handle[Task], target="task"):
     @reads
     async def explain(self) -> core.Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
-        make, now = self._member.make_scheduler, SystemClock().realtime()
+        make_scheduler, now = self._member.make_scheduler, SystemClock().realtime()
         explanation = await self._member.read(
-            lambda s: core.explain_task(s, self._current(s), make, now)
+            lambda store: core.explain_task(store, self._current(store), make_scheduler, now)
         )
         return await with_last_lines(self._member, explanation)
 
@@ -125,7 +125,7 @@ class Tasks(Collection[TaskHandle], target="tasks"):
     async def running(
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> builtins.list[TaskHandle]:
-        """Return the tasks that run and should run."""
+        """Return the tasks that are running and are not being shut down."""
         tasks = await self._list(filters, stale)
         return [task for task in tasks if task.is_running]
 

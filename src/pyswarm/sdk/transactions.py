@@ -63,7 +63,7 @@ class ClusterTransaction(ApiObject):
         self.configs: PayloadWrites = PayloadWrites(self, "config")
 
     def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
-        """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
+        """Return the writer for one of the application's own kinds; see ``Cluster.objects``."""
         return ObjectWrites(self, Objects(self._backend, cls, kind))
 
     def _closed_error(self) -> Unavailable:
@@ -272,7 +272,7 @@ class TransactionRequests(ApiObject, target="transactions"):
         raise InvalidArgument("a transaction has an unknown change", hint="upgrade the daemon")
 
     async def _check_unchanged(self, seen: Service) -> Service:
-        """Return the present state of a service. Raises ``OutOfSequence`` if it has a new spec."""
+        """Return the current state of a service. Raises ``OutOfSequence`` if it has a new spec."""
         current: Service = await self._member.read(lambda store: store.need("service", seen.id))
         if (current.spec_version, current.spec_written) != (seen.spec_version, seen.spec_written):
             raise OutOfSequence(

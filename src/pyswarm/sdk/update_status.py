@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyswarm.store import Reader
 
 
-VERIFY_EVERY_S = 1.0  # the interval of steps while only time passes
+VERIFY_EVERY_S = 1.0  # the interval between steps while no commit arrives
 SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
 
 
@@ -86,7 +86,7 @@ class UpdateSource:
         self._last: UpdateStep | None = None
 
     async def open(self) -> None:
-        """Skip earlier commits. Raises ``FailedPrecondition`` on a worker."""
+        """Wait until the store is up to date. Raises ``FailedPrecondition`` on a worker."""
         await self._member.barrier()
 
     async def take(self) -> Sequence[UpdateStep] | None:
@@ -113,22 +113,22 @@ class UpdateSource:
         assert service is not None
         progress = self._watcher.progress
         status = service.update_status
-        left = _verify_s(service, view, now)
-        if outcome is not None and (rest := core.monitor_time_left(outcome, now)):
-            outcome, left = None, ceil(rest)  # new tasks that no update has monitored
+        seconds_left = _verify_seconds_left(service, view, now)
+        if outcome is not None and (remaining := core.monitor_time_left(outcome, now)):
+            outcome, seconds_left = None, ceil(remaining)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,
             total=progress.wanted,
             state=status.state if status is not None else None,
-            message=_message(service, outcome, progress.done, progress.wanted, left),
+            message=_message(service, outcome, progress.done, progress.wanted, seconds_left),
             failures=len(status.failed) if status is not None else 0,
             slots=_slots_in_progress(service, view),
-            verify_s=left,
+            verify_s=seconds_left,
             outcome=outcome,
         )
 
 
-def _verify_s(service: Service, view: Reader, now: float) -> int | None:
+def _verify_seconds_left(service: Service, view: Reader, now: float) -> int | None:
     status = service.update_status
     if status is None or not status.state.is_under_way:
         return None
@@ -139,20 +139,20 @@ def _verify_s(service: Service, view: Reader, now: float) -> int | None:
 
 
 def _message(
-    service: Service, outcome: core.Outcome | None, done: int, total: int, left: int | None
+    service: Service, outcome: core.Outcome | None, done: int, total: int, seconds_left: int | None
 ) -> str:
     match outcome:
         case core.Converged():
             return f"verify: Service {service.spec.name} converged"
         case core.Failed(reason=reason) | core.Blocked(reason=reason, tasks=()):
             return reason
-        case None if left is not None:
-            return f"verify: Waiting {left} seconds to verify that tasks are stable..."
+        case None if seconds_left is not None:
+            return f"verify: Waiting {seconds_left} seconds to verify that tasks are stable..."
         case None:
             status = service.update_status
-            back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
-            word = "rolling back update" if back else "overall progress"
-            return f"{word}: {done} out of {total} tasks"
+            is_rollback = status is not None and status.state is UpdateState.ROLLBACK_STARTED
+            prefix = "rolling back update" if is_rollback else "overall progress"
+            return f"{prefix}: {done} out of {total} tasks"
         case _:
             return f"blocked: {outcome.reason}"
 
@@ -167,7 +167,7 @@ def _slots_in_progress(service: Service, view: Reader) -> tuple[SlotStep, ...]:
     steps = []
     for key in sorted(newest):
         task = newest[key]
-        moves = core.is_wanted(task) and task.state is not TaskState.RUNNING
-        if (moves or core.has_ended(task)) and task.desired_state is not TaskState.REMOVE:
+        is_starting = core.is_wanted(task) and task.state is not TaskState.RUNNING
+        if (is_starting or core.has_ended(task)) and task.desired_state is not TaskState.REMOVE:
             steps.append(SlotStep(f"{task.service_name}.{key[0] or key[1]}", task.state, task.err))
     return tuple(steps[:SLOTS_SHOWN_MAX])

@@ -41,14 +41,14 @@ async def task_details(
 
     With ``stale``, the swarm has no leader, so the answer has no explanation.
     """
-    nodes, absent = await _nodes(cluster, stale)
+    node_names, stale_nodes = await _nodes(cluster, stale)
     task: Task = (await cluster.tasks.get(id, stale=stale)).value
-    others = [
+    service_tasks = [
         handle.value for handle in await cluster.tasks.list(service=task.service_id, stale=stale)
     ]
     earlier = [
         other
-        for other in others
+        for other in service_tasks
         if slot_identity(other) == slot_identity(task) and other.id != task.id
     ]
     earlier.sort(key=lambda task: task.created_at, reverse=True)
@@ -59,14 +59,16 @@ async def task_details(
         error = {"error": specific_reason(explanation), "original": task.err}
     return {
         "id": task.id,
-        "name": short_task_name(task, nodes),
+        "name": short_task_name(task, node_names),
         "service": task.service_id,
         "node": task.node_id,
         **error,
-        "now": _task_status(task, nodes, absent),
+        "now": _task_status(task, node_names, stale_nodes),
         "why": None if explanation is None else explanation_dict(explanation),
-        "earlier": [{"id": task.id, **_task_status(task, nodes, absent)} for task in earlier],
-        "events": _events(history, task.id, nodes),
+        "earlier": [
+            {"id": task.id, **_task_status(task, node_names, stale_nodes)} for task in earlier
+        ],
+        "events": _events(history, task.id, node_names),
     }
 
 
@@ -74,7 +76,7 @@ async def service_details(
     cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
-    nodes, absent = await _nodes(cluster, stale)
+    node_names, stale_nodes = await _nodes(cluster, stale)
     service: Service = (await cluster.services.get(id, stale=stale)).value
     tasks: list[Task] = [
         handle.value for handle in await cluster.tasks.list(service=id, stale=stale)
@@ -82,33 +84,36 @@ async def service_details(
     explanations: Sequence[Explanation] = ()
     if not stale and any(map(is_unplaced, tasks)):
         explanations = await cluster.explain(id)
+    # Keep one explanation for each reason.
     waiting = {
         explanation.reason: explanation for explanation in explanations if explanation.reason
-    }  # each reason once
+    }
     failed = _last_failed(tasks)
     newest = {
         slot_identity(task): task for task in sorted(tasks, key=lambda other: other.created_at)
     }
     current = [task for task in tasks if is_current(task) or newest[slot_identity(task)] is task]
-    current.sort(key=lambda task: (not has_problem(task), task.slot, nodes.get(task.node_id, "")))
+    current.sort(
+        key=lambda task: (not has_problem(task), task.slot, node_names.get(task.node_id, ""))
+    )
     return {
         "id": service.id,
         "name": service.spec.name,
         "settings": _settings(service),
         "failed": None
         if failed is None
-        else {"id": failed.id, "name": short_task_name(failed, nodes)},
+        else {"id": failed.id, "name": short_task_name(failed, node_names)},
         "waiting": [explanation_dict(explanation) for explanation in waiting.values()],
         "tasks": [
             {
                 "id": task.id,
-                "name": short_task_name(task, nodes),
-                **_task_status(task, nodes, absent),
+                "name": short_task_name(task, node_names),
+                **_task_status(task, node_names, stale_nodes),
             }
             for task in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
-        "events": _events(history, service.id, nodes),
+        "events": _events(history, service.id, node_names),
     }
 
 
@@ -154,20 +159,22 @@ def _error(task: Task | None) -> dict[str, str]:
     """Return a task's error, both as a plain description and in Docker's wording."""
     if task is None:
         return {"error": "", "original": ""}
-    plain = describe_problem(task)
-    return {"error": plain, "original": "" if plain == task.err else task.err}
+    description = describe_problem(task)
+    return {"error": description, "original": "" if description == task.err else task.err}
 
 
-def _task_status(task: Task, nodes: Mapping[str, str], absent: Container[str]) -> dict[str, Any]:
+def _task_status(
+    task: Task, node_names: Mapping[str, str], stale_nodes: Container[str]
+) -> dict[str, Any]:
     """Return a task's current state, the time at which it began, and its error. A browser shows
     ``last_known`` in place of ``text`` once its data is outdated."""
-    state, text, at = str(task.state), describe_task(task, nodes), task.status_at
-    last_known = describe_task(task, nodes, is_stale=True)
-    if task.node_id in absent and task.state <= TaskState.RUNNING:
+    state, text, at = str(task.state), describe_task(task, node_names), task.status_at
+    last_known = describe_task(task, node_names, is_stale=True)
+    if task.node_id in stale_nodes and task.state <= TaskState.RUNNING:
         state, text = "unknown", last_known
     elif task.failed_before and task.desired_state is TaskState.READY:
         state, at = "failed", task.start_after
-        text = f"next attempt on {nodes.get(task.node_id, 'another node')}"
+        text = f"next attempt on {node_names.get(task.node_id, 'another node')}"
     error = describe_problem(task)
     return {"state": state, "text": text, "last_known": last_known, "at": at, "error": error}
 

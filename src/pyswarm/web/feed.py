@@ -70,11 +70,11 @@ class DashboardSource(Protocol):
     async def plan(self, change: Sequence[Hypothesis]) -> WhatIf: ...
 
 
-FindCluster = Callable[
-    [], DashboardSource
-]  # returns the cluster to show, or raises why there is none
+FindCluster = Callable[[], DashboardSource]
+"""A function that returns the cluster to show, or raises an error that says why there is none."""
 
-FLUSH_INTERVAL_S = 0.1  # the interval between two messages: changes of this time are sent together
+
+FLUSH_INTERVAL_S = 0.1  # changes within this interval are sent in one message
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
 EXPLAIN_S = 5.0  # how often the reason for a pending task is computed again
 SLEEP_FACTOR = 20
@@ -91,7 +91,7 @@ QUEUED_MAX = 100
 """The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
 viewer is disconnected, and its browser reconnects."""
 HISTORY_MAX = 2_000  # events kept for the details of a task or service
-# The most bytes of replaced and removed objects in these events.
+# The limit for the size of the replaced and removed objects that these events keep in memory.
 HISTORY_BYTES_MAX = 16 * 1024 * 1024
 
 

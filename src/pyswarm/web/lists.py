@@ -17,7 +17,7 @@ from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.web.feed import DashboardSource
 
 ROWS_MAX = 500  # more rows would slow the browser down; a search finds the others
-USERS_MAX = 10  # the services that are named as users of one object
+USERS_MAX = 10  # the most services that a row lists as users of its object
 
 Row = list[str | float]
 """The cells of a row. A number is a time, in seconds since the epoch."""
@@ -56,14 +56,14 @@ async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
 
 
 async def _secrets(cluster: DashboardSource, stale: bool) -> list[Row]:
-    return await _names(cluster, await cluster.secrets.list(stale=stale), stale)
+    return await _payload_rows(cluster, await cluster.secrets.list(stale=stale), stale)
 
 
 async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
-    return await _names(cluster, await cluster.configs.list(stale=stale), stale)
+    return await _payload_rows(cluster, await cluster.configs.list(stale=stale), stale)
 
 
-async def _names(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
+async def _payload_rows(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
     users = await _users(
         cluster,
         stale,

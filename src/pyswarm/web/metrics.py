@@ -145,9 +145,11 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
             ("tasks_wanted", "Tasks that the service should run, or a job should complete."),
         )
     )
-    lost = {manager.node_id for manager in status.managers if manager.reachability == "unreachable"}
+    unreachable = {
+        manager.node_id for manager in status.managers if manager.reachability == "unreachable"
+    }
     is_healthy = bool(status.leader_id) and not any(
-        node_problem(node, is_unreachable=node.id in lost) for node in contents.nodes
+        node_problem(node, is_unreachable=node.id in unreachable) for node in contents.nodes
     )
     nodes = {node.id: node for node in contents.nodes}
     tasks: dict[str, list[Task]] = {}
@@ -155,9 +157,9 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         tasks.setdefault(task.service_id, []).append(task)
     for service in contents.services if status.leader_id else ():
         summary = summarize(service, tasks.get(service.id, ()), contents.now, nodes)
-        is_behind = service_state(service, summary) in UNHEALTHY_STATES
-        is_healthy &= not is_behind
-        healthy.add_metric((service.spec.name,), float(not is_behind))
+        is_unhealthy = service_state(service, summary) in UNHEALTHY_STATES
+        is_healthy &= not is_unhealthy
+        healthy.add_metric((service.spec.name,), float(not is_unhealthy))
         running.add_metric((service.spec.name,), summary.running)
         wanted.add_metric((service.spec.name,), summary.wanted)
     yield _gauge("pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", is_healthy)

@@ -87,11 +87,11 @@ class Overview:
     def _on_node_change(self, old: Node | None, new: Node | None) -> None:
         """Mark the services whose summary depends on this change of a node."""
         was_absent, is_absent = (
-            x is not None and x.state is not NodeState.READY for x in (old, new)
+            node is not None and node.state is not NodeState.READY for node in (old, new)
         )
         if was_absent != is_absent:
             self._outdated = dict.fromkeys(self._services)
-        else:  # the problem of a global service without tasks describes the nodes
+        else:  # a global service without tasks has a summary that says why no node fits
             self._outdated |= {
                 id: None for id, summary in self._summaries.items() if not summary.wanted
             }
@@ -154,7 +154,7 @@ class Overview:
 def node_row(node: Node) -> Row:
     """Return what the dashboard shows of a node."""
     description = node.description
-    engine: Mapping[str, str] = description.engine_labels if description is not None else {}
+    engine_labels: Mapping[str, str] = description.engine_labels if description is not None else {}
     platform = (description.platform.os, description.platform.architecture) if description else ()
     return {
         "id": node.id,
@@ -165,7 +165,7 @@ def node_row(node: Node) -> Row:
         "message": node.message,
         "address": (node.manager.addr if node.manager is not None else "") or node.addr,
         "platform": "/".join(filter(None, platform)),
-        "labels": {**engine, **node.spec.labels},
+        "labels": {**engine_labels, **node.spec.labels},
         "offers": amounts(description.resources) if description is not None else [],
     }
 

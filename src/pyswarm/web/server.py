@@ -46,7 +46,7 @@ DEFAULT_PORT = 8090
 CONNECTIONS_MAX = 256
 QUERIES_MAX = 2  # explanations and plans that are computed at a time; others wait
 LOG_LINES = 200  # lines of a log that are shown at first
-LOG_LINES_MIN = 10  # of each task in a service's combined log
+LOG_LINES_MIN = 10  # the fewest lines of each task in a service's combined log
 TOKEN_BYTES = 24
 
 CONTENT_SECURITY_POLICY = (
@@ -177,7 +177,7 @@ class WebServer:
 
 
 def _log_row(line: TaskLine) -> dict[str, Any]:
-    slot = line.task_name.rpartition(".")[0].rpartition(".")[2]  # or the node's id
+    slot = line.task_name.rpartition(".")[0].rpartition(".")[2]  # a node id in a global service
     return {"at": line.time, "slot": slot, "from": line.stream, "text": line.text}
 
 
@@ -228,15 +228,15 @@ def options(
         host_port = attrs.evolve(
             host_port, host="127.0.0.1" if host_port.host == "localhost" else host_port.host
         )
-        local = ip_address(host_port.host).is_loopback
+        is_local = ip_address(host_port.host).is_loopback
     except (InvalidArgument, ValueError):
         raise InvalidArgument(
             f"cannot serve the dashboard at {address!r}",
             hint="expected an IP address and a port, such as 127.0.0.1:8090",
         ) from None
     if token is None:
-        token = "" if local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
-    if not local and len(token) < TOKEN_BYTES:
+        token = "" if is_local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
+    if not is_local and len(token) < TOKEN_BYTES:
         raise InvalidArgument(
             f"a token of {len(token)} characters can be guessed", hint=f"{TOKEN_BYTES} or more"
         )

@@ -133,7 +133,7 @@ class Backend(Protocol):
 
     @cached_property
     def unregistered_finalizers(self) -> set[str]:
-        """The kinds whose controller has begun here before a leader could record its finalizer."""
+        """The kinds whose controller started here before a leader could record its finalizer."""
         return set()
 
     @cached_property
@@ -200,7 +200,7 @@ class StoreBackend(Backend, Protocol):
 
     @property
     def epoch(self) -> int:
-        """The epoch of the store's versions: after a restore they mean other entries."""
+        """The store's epoch. It changes after a restore, when version numbers are reused."""
 
     @property
     def is_catching_up(self) -> bool:
@@ -232,7 +232,7 @@ class StoreBackend(Backend, Protocol):
         return await self.read(question)
 
     async def find(self, kind: str, reference: str, *, stale: bool = False) -> Any:
-        """Return the one object that an id, a name or a unique prefix of an id means."""
+        """Return the object with this id, name or unique prefix of an id."""
         if not isinstance(reference, str):
             reference = str(getattr(reference, "id", reference))
         name = core.trimmed(reference)
@@ -244,12 +244,13 @@ class StoreBackend(Backend, Protocol):
         self, kind: str, filters: dict[str, Any], *, stale: bool = False
     ) -> builtins.list[Any]:
         """Return the objects of a kind that match every filter."""
-        plain = {
+        normalized = {
             key: value if key.endswith("label") else core.trimmed(getattr(value, "id", value))
             for key, value in filters.items()
         }
         return await self.read(
-            lambda store: core.list_objects(store, kind, plain, self_id=self.node_id), stale=stale
+            lambda store: core.list_objects(store, kind, normalized, self_id=self.node_id),
+            stale=stale,
         )
 
     # -- waiting
@@ -364,8 +365,7 @@ class ComparesSecrets(Protocol):
     write."""
 
     async def compare(self, secret: Secret, payload: bytes, /) -> bool:
-        """Return whether the secret has this payload; ``has_payload`` knows it
-        afterwards."""
+        """Return whether the secret has this payload, and remember that for ``has_payload``."""
         ...
 
     def is_known(self, secret: Secret, /) -> bool:
@@ -402,7 +402,7 @@ def require(backend: Backend, feature: Feature) -> None:
 
 
 def require_node(backend: Backend, feature: Feature) -> NodeBackend:
-    """Do what :func:`require` does, for a feature that needs a running node."""
+    """Call :func:`require` for a feature that needs a running node, and return the backend."""
     require(backend, feature)
     assert has_node(backend), f"a backend without a node must list {feature!r} as unsupported"
     return backend

@@ -86,7 +86,7 @@ class RemoteBackend(ForwardingBackend):
 
     @property
     def wire(self) -> Wire:
-        """The codec for the present server. The handles that it creates have this view's scope."""
+        """The codec for the current server. The handles that it creates have this view's scope."""
         return Wire(self._handle, trusted=True, peer_format=self.peer_format)
 
     def _handle(self, target: str, state: Any) -> Any:
@@ -104,12 +104,12 @@ class RemoteBackend(ForwardingBackend):
             await operation.prepare(target, bound.arguments)
         if operation.kind == "writes" and not self.may_write:
             raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
-        question = self._encode_call(operation, target, bound)
+        fields = self._encode_call(operation, target, bound)
         wire = self.wire
         if self.scope is not None:
-            question = (*question, wire.encode(self.scope))
+            fields = (*fields, wire.encode(self.scope))
         value, state, _ = await self.connection.answer(
-            self.connection.send_call(Op.CALL, *question, is_write=operation.kind == "writes")
+            self.connection.send_call(Op.CALL, *fields, is_write=operation.kind == "writes")
         )
         if state is not None:
             _refresh(target, wire.decode(state))
@@ -164,20 +164,20 @@ def _signature(operation: Operation) -> inspect.Signature:
     return inspect.signature(operation.function)
 
 
-def _refresh(handle: Any, seen: Any) -> None:
-    """Update the handle after a call, like the daemon's own handle."""
-    handle.value = seen.value
-    if hasattr(seen, "warnings"):
-        handle.warnings = seen.warnings
+def _refresh(handle: Any, updated: Any) -> None:
+    """Copy the state of the daemon's handle after a call to the client's handle."""
+    handle.value = updated.value
+    if hasattr(updated, "warnings"):
+        handle.warnings = updated.warnings
 
 
 class _RemoteSource:
     """A stream from the daemon. It is requested at once, so that it begins before later calls."""
 
-    def __init__(self, backend: RemoteBackend, question: Sequence[Any]) -> None:
+    def __init__(self, backend: RemoteBackend, call_fields: Sequence[Any]) -> None:
         self._backend = backend
         self._connection = backend.connection
-        self._call_fields = question
+        self._call_fields = call_fields
         self._number = 0
         self._is_requested = False
         self._has_ended = False
@@ -204,7 +204,7 @@ class _RemoteSource:
             raise
 
     async def take(self) -> list[Any] | None:
-        """Return the next items. The request stays open for a cancelled reader."""
+        """Return the next items. If the reader is cancelled, the next call reuses its request."""
         if not self._is_requested:
             self._connection.send_call(Op.TAKE, number=self._number)
             self._is_requested = True

@@ -1,7 +1,7 @@
 """Describes a constructor's call as data, so that the node's process can repeat it.
 
-Arguments are pickled, and travel only from a process to its own child. Functions and classes go by
-name, so the child must be able to import them; other objects are copied.
+Arguments are pickled, and travel only from a process to its own child. Functions and classes are
+pickled by name, so the child must be able to import them; other objects are copied.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class NodeLaunch:
     log_level: int = 0
     is_restart: bool = False
     unlock_key: str | None = attrs.field(default=None, repr=False)
-    """The latest key that an earlier process reported; it replaces that of the arguments."""
+    """The latest unlock key that an earlier process reported. It overrides the argument."""
 
 
 def pack(arguments: Mapping[str, Any]) -> tuple[dict[str, bytes], list[str]]:
@@ -58,13 +58,13 @@ def pack(arguments: Mapping[str, Any]) -> tuple[dict[str, bytes], list[str]]:
     Raises ``InvalidArgument`` for an argument that another process could not rebuild.
     """
     packed = {}
-    path = [os.path.abspath(path) for path in sys.path if isinstance(path, str | os.PathLike)]
+    path = [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str | os.PathLike)]
     for name, value in arguments.items():
         try:
             _Pickler(data := io.BytesIO(), path).dump(value)
-        except Exception as problem:  # an object's own __reduce__ may raise anything
+        except Exception as error:  # an object's own __reduce__ may raise anything
             raise InvalidArgument(
-                f"own_process=True cannot pass {name} to the node's process: {problem}",
+                f"own_process=True cannot pass {name} to the node's process: {error}",
                 hint=IMPORTABLE,
             ) from None
         packed[name] = data.getvalue()
@@ -77,9 +77,9 @@ def unpack(arguments: Mapping[str, bytes]) -> dict[str, Any]:
     for name, data in arguments.items():
         try:
             unpacked[name] = pickle.loads(data)
-        except Exception as problem:
+        except Exception as error:
             raise InvalidArgument(
-                f"the node's process cannot load {name}: {type(problem).__name__}: {problem}",
+                f"the node's process cannot load {name}: {type(error).__name__}: {error}",
                 hint=IMPORTABLE,
             ) from None
     return unpacked

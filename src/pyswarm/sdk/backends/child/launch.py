@@ -94,7 +94,7 @@ class ChildProcess:
 
     async def wait(self) -> None:
         """Wait until the process has ended."""
-        while not self.has_exited:  # noqa: ASYNC110 - a thread learns it
+        while not self.has_exited:  # noqa: ASYNC110 - the reaper thread sets no trio event
             await trio.sleep(EXIT_POLL_S)
 
     def kill(self) -> None:
@@ -103,7 +103,7 @@ class ChildProcess:
             self._process.kill()
 
     def close(self) -> None:
-        """Close the process's input, by which it knows that this process may still connect."""
+        """Close the child's stdin. While it is open, the child expects this process to connect."""
         self._stdin.socket.close()
 
     def describe_exit(self) -> str:
@@ -128,7 +128,7 @@ def _interpreter() -> str:
 
 
 def server_pid() -> int:
-    """Return the id of the server whose worker this process is, or 0 if it is no worker.
+    """Return the pid of the server that started this process as a worker, or 0 if there is none.
 
     Servers create their workers by ``fork`` (gunicorn, uWSGI) or by ``multiprocessing`` (uvicorn).
     """
@@ -142,16 +142,17 @@ def server_pid() -> int:
 
 
 def ends_container(pid: int) -> bool:
-    """Return whether the end of this process is likely to kill all others, as that of a container's
-    main program does."""
-    own_stat, first = _proc_stat(pid), _proc_stat(1)
-    if not own_stat or not first or first[0] in ("systemd", "init"):
+    """Return whether the process ``pid`` is probably a container's main program, whose exit kills
+    all other processes."""
+    stat, init_stat = _proc_stat(pid), _proc_stat(1)
+    if not stat or not init_stat or init_stat[0] in ("systemd", "init"):
         return False
-    return pid == 1 or int(own_stat[2]) == 1
+    return pid == 1 or int(stat[2]) == 1
 
 
 def _proc_stat(pid: int | str) -> list[str]:
-    """Return the fields of ``/proc/PID/stat`` from the program's name on; none without it."""
+    """Return the fields of ``/proc/PID/stat``, starting with the program's name, or an empty list
+    if the file cannot be read."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")
     except OSError:

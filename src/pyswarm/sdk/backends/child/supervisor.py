@@ -90,7 +90,7 @@ class ProcessSupervisor:
         timeout = options.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         packed, self._module_path = pack(options)
-        self._describe = partial(
+        self._make_launch = partial(
             NodeLaunch,
             constructor=constructor,
             arguments=packed,
@@ -115,7 +115,7 @@ class ProcessSupervisor:
                 hint="run the node in this process in tests with virtual time",
             )
         self._connection = Connection(repeats_calls=True)
-        self._supervised = trio.Event()
+        self._supervision_ended = trio.Event()
         supervising = trio.CancelScope(shield=True)  # a cancelled block stops its node cleanly too
         with ExitStack() as stack:
             self._directory = self._open_directory(stack)
@@ -141,7 +141,7 @@ class ProcessSupervisor:
             make_directory(private := temporary.ensure() / "node")
             return private
         except OSError as problem:
-            raise _cannot_start(problem) from None
+            raise _start_error(problem) from None
 
     # -- the node's socket
 
@@ -169,7 +169,7 @@ class ProcessSupervisor:
         pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
         may_restart_at_once = True
         with scope, ExitStack() as stack:
-            stack.callback(self._supervised.set)
+            stack.callback(self._supervision_ended.set)
             while not self._is_leaving:
                 began = trio.current_time()
                 try:
@@ -208,10 +208,10 @@ class ProcessSupervisor:
         try:
             child = self._child = ChildProcess.start(self._directory, self._cwd)
         except OSError as problem:
-            raise _cannot_start(problem) from None
+            raise _start_error(problem) from None
         if child is None:
             was_connected, error = await self._attach(path)
-            # Otherwise this client tries with its own options.
+            # If another client failed to start the node, this one next tries with its own options.
             if error is not None and self._is_in_service:
                 raise error
             if was_connected and error is None and not self._is_leaving:
@@ -239,7 +239,7 @@ class ProcessSupervisor:
         return True
 
     def _launch(self) -> NodeLaunch:
-        return self._describe(
+        return self._make_launch(
             directory=str(self._directory),
             is_temporary=self._shared_directory is None,
             uses_asyncio=isinstance(user_loop(), AsyncioLoop),
@@ -287,7 +287,7 @@ class ProcessSupervisor:
 
     def _apply_updates(self, updates: Updates) -> None:
         number, unlock_key, reports = updates
-        if number:  # the node runs
+        if number:  # it is 0 until the node runs
             self._unlock_key = unlock_key
         for report in reports:
             self._deliver(report)
@@ -316,10 +316,10 @@ class ProcessSupervisor:
             return
         elif connection is None or not connection.established.is_set():
             self._child.kill()  # it starts no node until its first client has connected
-        await self._supervised.wait()
+        await self._supervision_ended.wait()
 
 
-def _cannot_start(problem: OSError) -> SwarmError:
+def _start_error(problem: OSError) -> SwarmError:
     is_permanent = isinstance(problem, PermissionError | NotADirectoryError | FileExistsError)
-    error = FailedPrecondition if is_permanent else Unavailable
-    return error(f"the node's process cannot be started: {problem}")
+    error_class = FailedPrecondition if is_permanent else Unavailable
+    return error_class(f"the node's process cannot be started: {problem}")

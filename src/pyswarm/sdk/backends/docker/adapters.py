@@ -41,7 +41,7 @@ class TaskLogs:
             raise error_from_response(problem.status, problem.message) from None
 
 
-SINCE = (1, 30)  # the first API version with this request. Older engines pin images themselves.
+SINCE = (1, 30)  # the first API version with /distribution; older engines pin images themselves
 AUTH_HEADER = "X-Registry-Auth"
 
 UNPINNED = (
@@ -52,7 +52,7 @@ UNPINNED = (
 
 
 class EngineImageResolver:
-    """An :class:`~pyswarm.docker.registry.resolver.ImageResolver`."""
+    """An :class:`~pyswarm.docker.registry.resolver.ImageResolver` that asks the engine."""
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client

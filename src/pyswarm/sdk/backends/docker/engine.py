@@ -35,8 +35,7 @@ that waits for a dead leader is never answered, but a new request is."""
 WRITE_TIMEOUT_S = 10.0  # the same for a change, which cannot simply be sent again
 BODY_TIMEOUT_S = 60.0  # the timeout for the rest of a response that has begun
 SLOW_CONNECTIONS_MAX = 3
-"""How many slow connections (by ssh) may be open at once: an OpenSSH server starts refusing them at
-ten."""
+"""How many slow (ssh) connections may be open at once. OpenSSH starts to refuse them at ten."""
 
 PING_TIMEOUT_S = 3.0  # how long an engine may take to answer a ping
 LEADERLESS = "the engine at {} answers, but its swarm does not: it may have no leader"
@@ -71,7 +70,7 @@ class SwarmEngine:
         return self.client.address
 
     async def info(self) -> Mapping[str, Any]:
-        """Return the engine's facts about its node and the swarm."""
+        """Return the ``Swarm`` section of the engine's ``/info``."""
         info = await self.ask("GET", "/info")
         swarm_info: Mapping[str, Any] = info.get("Swarm") or {}
         return swarm_info
@@ -80,13 +79,13 @@ class SwarmEngine:
         """Fetch these parts of the swarm. Tasks are read first, so that the objects they refer to
         are known."""
         answers: dict[SwarmPart, list[Any]] = {}
-        problems: list[SwarmError] = []
+        errors: list[SwarmError] = []
 
-        async def answer(part: SwarmPart) -> None:
+        async def fetch(part: SwarmPart) -> None:
             try:
                 answers[part] = await self._fetch_part(part)
-            except SwarmError as problem:
-                problems.append(problem)
+            except SwarmError as error:
+                errors.append(error)
                 nursery.cancel_scope.cancel()
 
         for group in (
@@ -95,9 +94,9 @@ class SwarmEngine:
         ):
             async with trio.open_nursery() as nursery:
                 for part in group:
-                    nursery.start_soon(answer, part)
-            if problems:
-                raise problems[0]
+                    nursery.start_soon(fetch, part)
+            if errors:
+                raise errors[0]
         return answers
 
     async def _fetch_part(self, part: SwarmPart) -> list[Any]:
@@ -121,8 +120,8 @@ class SwarmEngine:
                 ]
         documents = await self.ask("GET", f"/{part.kind}s")
         if part.kind == "network":
-            wanted = [task for task in documents or () if task.get("Scope") == "swarm"]
-            return [other for other in wanted if part.by != "id" or other["Id"] == part.key]
+            networks = [network for network in documents or () if network.get("Scope") == "swarm"]
+            return [network for network in networks if part.by != "id" or network["Id"] == part.key]
         return documents or []
 
     async def send(self, call: Call) -> Any:
@@ -139,8 +138,8 @@ class SwarmEngine:
         *,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        """Send a request and return its answer as a value. Raises the errors that a pyswarm swarm
-        would."""
+        """Send a request and return the decoded JSON of its response. The engine's errors are
+        raised as the corresponding ``SwarmError``."""
         async with self._connection_limiter:
             await self.client.connect()
             with trio.move_on_after(
@@ -151,11 +150,11 @@ class SwarmEngine:
                         method, path, query, body, headers=headers
                     ) as reply:
                         scope.deadline = trio.current_time() + BODY_TIMEOUT_S
-                        text = await reply.read(ANSWER_BYTES_MAX)
+                        content = await reply.read(ANSWER_BYTES_MAX)
                 except EngineRefusal as problem:
                     raise error_from_response(problem.status, problem.message) from None
                 with gc_paused():
-                    return json.loads(text) if text.strip() else None
+                    return json.loads(content) if content.strip() else None
             error = await self._timeout_error()
             raise error if method == "GET" else uncertain_refusal(error)
 

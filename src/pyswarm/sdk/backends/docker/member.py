@@ -97,7 +97,7 @@ class DockerMember(StoreBackend):
         self.info = info  # the engine's description of its node at the time of connecting
         self.loop: TrioLoop = trio_loop()
         self.nursery = nursery
-        # The first answer reported the engine's version.
+        # The engine's API version is known, because `info` has already been fetched.
         self.images: ImageResolver | None = (
             EngineImageResolver(engine.client) if engine.client.api >= SINCE else None
         )
@@ -155,7 +155,7 @@ class DockerMember(StoreBackend):
     async def status(self) -> Status:
         info = await self.engine.info()
         store = await self.barrier()
-        node = self.own_node
+        own_node = self.own_node
         managers = tuple(
             ManagerState(
                 node_id=node.id,
@@ -169,7 +169,7 @@ class DockerMember(StoreBackend):
         )
         return Status(
             node_id=self.node_id,
-            hostname=node.hostname,
+            hostname=own_node.hostname,
             swarm_id=store.swarm.id,
             addr=self.addr,
             role=Role.MANAGER,
@@ -226,10 +226,10 @@ class DockerMember(StoreBackend):
         except BaseException:
             self.mirror.give_up(query_number)
             raise
-        known = {**self.mirror.unread}
+        previously_unread = {**self.mirror.unread}
         with gc_paused():
             self.mirror.take(answers, self.now(), query_number)
-        for unread, reason in self.mirror.unread.items() - known.items():
+        for unread, reason in self.mirror.unread.items() - previously_unread.items():
             log_event("docker", "object.unread", "warning", {"object": unread, "reason": reason})
 
     # -- reading and waiting
@@ -241,36 +241,36 @@ class DockerMember(StoreBackend):
         return await self._read(question, OUTAGE_TOLERANCE_S)
 
     async def _read(self, question: Callable[[Store], T], timeout_s: float) -> T:
-        until = self.clock.monotonic() + timeout_s
+        deadline = self.clock.monotonic() + timeout_s
         while True:
             try:
                 return await self._evaluate(question)
             except Unavailable as problem:
-                if self.clock.monotonic() > until or LEADERLESS not in problem.details:
+                if self.clock.monotonic() > deadline or LEADERLESS not in problem.details:
                     raise
             await trio.sleep(RETRY_S)
 
     async def _evaluate(self, question: Callable[[Store], T]) -> T:
         """Evaluate ``question`` on current data: every part of the swarm that it reads is fetched
         after this call begins."""
-        known: dict[SwarmPart, None] = {}
-        while len(known) < len(EVERYTHING):
-            watched = RecordingReader(self.store)
+        fetched: dict[SwarmPart, None] = {}
+        while len(fetched) < len(EVERYTHING):
+            recorder = RecordingReader(self.store)
             error: SwarmError | None = None
             try:
-                result = question(cast("Store", watched))
+                result = question(cast("Store", recorder))
             except NeedsWholeSwarm:
                 break
             except SwarmError as problem:
                 error = problem
-            missing = parts_to_fetch(watched.looks, known)
+            missing = parts_to_fetch(recorder.looks, fetched)
             if not missing:
                 if error is not None:
                     raise error
                 return result
             await self.fetch(missing)
-            known.update(dict.fromkeys(missing))
-        await self.fetch(part for part in EVERYTHING if part not in known)
+            fetched.update(dict.fromkeys(missing))
+        await self.fetch(part for part in EVERYTHING if part not in fetched)
         return question(self.store)
 
     async def wait_until(
@@ -294,8 +294,8 @@ class DockerMember(StoreBackend):
                         result = None
                     if result is not None and not _is_premature(result):
                         return result
-                    took = self.clock.monotonic() - began
-                    with trio.move_on_after(max(POLL_S, took * POLL_SHARE)):
+                    elapsed = self.clock.monotonic() - began
+                    with trio.move_on_after(max(POLL_S, elapsed * POLL_SHARE)):
                         await changed.wait()
 
         return await with_timeout(wait, timeout, late)
@@ -349,9 +349,9 @@ class DockerMember(StoreBackend):
         spec = getattr(body, "spec", None)
         if isinstance(spec, ServiceSpec):
             service = self.store.service(getattr(body, "service_id", ""))
-            known = service.spec.task.placement.constraints if service is not None else ()
+            existing = service.spec.task.placement.constraints if service is not None else ()
             for text in spec.task.placement.constraints:
-                if text not in known and not Constraint.parse(text).is_swarms:
+                if text not in existing and not Constraint.parse(text).is_swarms:
                     raise Unimplemented(f"a Docker swarm does not know constraints like {text!r}")
         call = call_for(body, self.mirror)
         return adapt_to_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
@@ -374,7 +374,7 @@ class DockerMember(StoreBackend):
         """Send a call, and retry it if that is safe. An update names the version that it replaces,
         so it is applied only once, and a removal can be repeated."""
         unknown_outcome: Unavailable | None = None
-        until = self.clock.monotonic() + LEADERLESS_RETRY_S
+        deadline = self.clock.monotonic() + LEADERLESS_RETRY_S
         while True:
             try:
                 return await self.engine.send(call)
@@ -386,7 +386,7 @@ class DockerMember(StoreBackend):
                 raise unknown_outcome from None
             except Unavailable as problem:
                 is_safe = problem.outcome == "not_applied" or call.is_repeatable
-                is_late = self.clock.monotonic() > until
+                is_late = self.clock.monotonic() > deadline
                 if not is_safe or is_late or LEADERLESS not in problem.details:
                     if unknown_outcome is not None:
                         with_unknown_outcome(problem)
@@ -442,11 +442,11 @@ class DockerMember(StoreBackend):
         self._check_may_write()
         for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             await self.fetch((SwarmPart("secret", "id", secret.id), SwarmPart("swarm")))
-            present = self.store.secret(secret.id)
-            if present is None:
+            current = self.store.secret(secret.id)
+            if current is None:
                 return False
             try:
-                await self._send(comparison_call(present, payload, self.mirror))
+                await self._send(comparison_call(current, payload, self.mirror))
             except InvalidArgument:
                 return False
             except OutOfSequence:

@@ -1,9 +1,8 @@
 """Keeps the mirror of a Docker swarm up to date, by the engine's events and regular full reads.
 
-Engines send events of services, nodes, networks, secrets and configs, not of tasks. So after an
-event its object and the object's tasks are read again. While a caller watches everything,
-everything is read repeatedly, as often as the swarm's size allows. A stream that breaks is
-reopened.
+Engines send events for services, nodes, networks, secrets and configs, but not for tasks. So after
+an event, its object and that object's tasks are read again. While a caller waits for any change,
+the whole swarm is polled, as often as its size allows. A broken event stream is reopened.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ class ChangeWatcher:
         self._watchers = 0
         self._refresh_requested = trio.Event()
         self._dirty: dict[SwarmPart, None] = {}
-        self._problem: SwarmError | None = None
+        self._error: SwarmError | None = None
         self._answered_at = clock.monotonic()
         self._next_full_read_at = self._answered_at + POLL_S
 
@@ -73,8 +72,8 @@ class ChangeWatcher:
         self._refresh_requested.set()
         try:
             while self._mirror.store.version == version:
-                if self._problem is not None and self._silence_s() > UNREACHABLE_S:
-                    raise self._problem
+                if self._error is not None and self._silence_s() > UNREACHABLE_S:
+                    raise self._error
                 with self.listening() as changed, trio.move_on_after(RETRY_PAUSE_S):
                     await changed.wait()
         finally:
@@ -100,21 +99,21 @@ class ChangeWatcher:
         began = clock.monotonic()
         self._refresh_requested = trio.Event()
         is_full = bool(self._watchers) or began >= self._next_full_read_at
-        looks, self._dirty = (EVERYTHING if is_full else tuple(self._dirty)), {}
+        parts, self._dirty = (EVERYTHING if is_full else tuple(self._dirty)), {}
         version = self._mirror.store.version
         try:
-            await self._fetch(looks)
-        except SwarmError as problem:
-            self._problem = problem
+            await self._fetch(parts)
+        except SwarmError as error:
+            self._error = error
             return RETRY_PAUSE_S
-        self._problem, self._answered_at = None, clock.monotonic()
+        self._error, self._answered_at = None, clock.monotonic()
         if self._mirror.store.version != version:
             self._wake()
-        took = self._answered_at - began
+        elapsed = self._answered_at - began
         if is_full:
-            self._next_full_read_at = self._answered_at + max(POLL_S, took * WATCH_SHARE)
+            self._next_full_read_at = self._answered_at + max(POLL_S, elapsed * WATCH_SHARE)
         if self._watchers:
-            return max(WATCH_S, took * WATCH_SHARE)
+            return max(WATCH_S, elapsed * WATCH_SHARE)
         return max(0.0, self._next_full_read_at - self._answered_at)
 
     def _wake(self) -> None:

@@ -2,8 +2,8 @@
 
 A replica usually joins as a manager. It is a worker if it was demoted, or if it joined while a
 manager ran a version without spare replicas. It then asks the leader for admission. As long as
-every manager must vote, the leader admits no more than were asked for, so it handles one admission
-at a time. An admission can be repeated, which completes one that a crash interrupted.
+every manager must vote, the leader must not exceed the requested number of managers, so it handles
+one admission at a time. Admissions are idempotent: a retry completes one that a crash interrupted.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from pyswarm.runtime.tls.forming import PromotionRequest
 
 async def admit(leader: RunningNode, admission: PromotionRequest) -> bool:
     """Promote the node if it can be a spare, if a manager is missing, or if it replaces one.
-    Return whether it is to be a manager.
 
-    Raises an error, which the replica retries, until all that is done.
+    Return whether its desired role is manager. If a step fails, the error is raised and the replica
+    retries.
     """
     store = await leader.barrier()
     manager = leader.machine.manager

@@ -126,10 +126,10 @@ async def restore(
     source, state_dir = checked_path(source, "a backup"), new_path(state_dir, "state_dir")
     with read_errors():
         check_source(source)
-    with staged_directory(state_dir, "the state directory") as part:
+    with staged_directory(state_dir, "the state directory") as staged:
         with disk_errors("the state directory"):
-            copy_files(source, part)
-        return await make_sole_manager(part, ReopenOptions(unlock_key, True), advertise_addr)
+            copy_files(source, staged)
+        return await make_sole_manager(staged, ReopenOptions(unlock_key, True), advertise_addr)
 
 
 def check_source(source: Path) -> None:
@@ -141,12 +141,12 @@ def check_source(source: Path) -> None:
 
 async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
-    disk, remembered = open_disk(path, unlock_key=how.unlock_key)
+    disk, recovered = open_disk(path, unlock_key=how.unlock_key)
     try:
-        if remembered.record is None:
+        if recovered.record is None:
             raise FailedPrecondition(f"{path} holds no node")
-        addr = trimmed(advertise_addr) or remembered.record.addr
-        forced = await make_new_cluster(disk, remembered, addr)
+        addr = trimmed(advertise_addr) or recovered.record.addr
+        forced = await make_new_cluster(disk, recovered, addr)
         assert forced.record is not None
         disk.save(RECORD, forced.record.to_bytes())
         return forced.record.identity.node_id

@@ -71,12 +71,12 @@ class ClientServer:
         try:
             with trio.fail_after(HANDSHAKE_S):
                 certificate = connection.own_certificate
-                is_known = await authenticate_client(
+                is_authenticated = await authenticate_client(
                     frames, self._keys, certificate, self._describe
                 )
         except (BadFrame, trio.TooSlowError) as problem:
             raise PeerRefused(str(problem) or "a client's authentication took too long") from None
-        if not is_known:
+        if not is_authenticated:
             raise PeerRefused("a client has another secret")
         self._check_available()
         assert self._nursery is not None

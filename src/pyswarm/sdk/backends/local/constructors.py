@@ -31,7 +31,7 @@ class StartPlan:
     settings: Settings
     first: tuple[Prepare, Wait]
     takeover: tuple[Prepare, Wait] = attrs.field()
-    """The steps for a node whose clients are in service already. They must not time out."""
+    """The steps for taking over a node whose clients are already running. They have no timeout."""
 
     @takeover.default
     def _default_takeover(self) -> tuple[Prepare, Wait]:
@@ -44,7 +44,7 @@ def plan(constructor: str, arguments: Mapping[str, Any]) -> StartPlan:
 
 
 def restart(constructor: str, arguments: Mapping[str, Any], unlock_key: str | None) -> StartPlan:
-    """Return the plan that starts again the node which such a call has started before."""
+    """Return the plan for restarting a node that ``Cluster.<constructor>`` started earlier."""
     if constructor in ("init", "join", "open"):
         options = {key: arguments[key] for key in OPTIONS if key in arguments}
         return _open(**options, unlock_key=unlock_key or arguments.get("unlock_key"))
@@ -118,8 +118,10 @@ def _form(
     replica = ReplicaStartup(
         settings, swarm, open_options, peers, secret, managers, timeout, elastic, bootstrap_expect
     )
-    later = replica.without_timeout()
-    return StartPlan(replica.settings, (replica.prepare, replica.wait), (later.prepare, later.wait))
+    unlimited = replica.without_timeout()
+    return StartPlan(
+        replica.settings, (replica.prepare, replica.wait), (unlimited.prepare, unlimited.wait)
+    )
 
 
 _CONSTRUCTORS: Mapping[str, Callable[..., StartPlan]] = {

@@ -61,22 +61,22 @@ async def leave(node: RunningNode, *, force: bool) -> None:
 
 def _leave_warning(node: RunningNode) -> str:
     """Return Docker's warning, with the counts of managers where they are relevant."""
-    counted = _count_managers(node)
-    if counted is None:
+    counts = _count_managers(node)
+    if counts is None:
         return LEAVING_MANAGER + LOST_CONSENSUS
-    reachable, lost = counted
-    if reachable - 2 > lost:
+    reachable, unreachable = counts
+    if reachable - 2 > unreachable:
         return LEAVING_MANAGER + LOST_CONSENSUS
-    if lost == 0 and reachable == 1:
+    if unreachable == 0 and reachable == 1:
         return LEAVING_MANAGER + LAST_MANAGER
-    numbers = NO_QUORUM_LEFT.format(left=reachable - 1, all=reachable + lost)
+    numbers = NO_QUORUM_LEFT.format(left=reachable - 1, all=reachable + unreachable)
     return LEAVING_MANAGER + numbers + LOST_CONSENSUS
 
 
 def _count_managers(node: RunningNode) -> tuple[int, int] | None:
     """Count the reachable and the unreachable managers; None while there is no leader.
 
-    The leader hears from them itself; a follower reads the states that the leader wrote.
+    The leader uses Raft's reachability; a follower reads the node states that the leader wrote.
     """
     manager = node.machine.manager
     if manager is None or manager.leader is None:
@@ -84,15 +84,15 @@ def _count_managers(node: RunningNode) -> tuple[int, int] | None:
     reachability = {
         follower.id: follower.reachability for follower in manager.replica.status().followers
     }
-    reachable = lost = 0
+    reachable = unreachable = 0
     for other in manager.store.nodes():
         if other.manager is None or not other.manager.is_voter:
             continue
-        is_lost = other.state is NodeState.DOWN
+        is_unreachable = other.state is NodeState.DOWN
         if other.manager.member_id in reachability and node.machine.is_leader:
-            is_lost = reachability[other.manager.member_id] is Reachability.UNREACHABLE
-        reachable, lost = reachable + (not is_lost), lost + is_lost
-    return reachable, lost
+            is_unreachable = reachability[other.manager.member_id] is Reachability.UNREACHABLE
+        reachable, unreachable = reachable + (not is_unreachable), unreachable + is_unreachable
+    return reachable, unreachable
 
 
 async def _demote_self(node: RunningNode) -> None:

@@ -108,7 +108,7 @@ class ReplicaStartup:
         self._policy = _checked_policy(self._peers, settings, elastic, bootstrap_expect)
         self._labels = {**settings.labels, REPLICA_LABEL: self._policy.label}
         self.settings: Settings = attrs.evolve(settings, labels=self._labels)
-        """The node's settings. Their labels follow the replica's policy."""
+        """The node's settings. Their labels are updated when the replica's policy changes."""
         self._swarm = attrs.evolve(swarm, is_forming=self._policy.bootstrap_expect > 1)
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._deadline = self._report_at = math.inf
@@ -137,7 +137,7 @@ class ReplicaStartup:
                 await trio.sleep(PAUSE_MAX_S)
                 prepared = await self._try_prepare()
             machine = prepared.machine
-            self._own_state = self._new_run(machine.config.addr, machine.identity)
+            self._own_state = self._new_peer_state(machine.config.addr, machine.identity)
             assert isinstance(prepared.network, NodeNetwork)
             responder = Responder(
                 self._peers.keys, partial(member_state, self._own_state, machine), self._admit
@@ -211,7 +211,7 @@ class ReplicaStartup:
         Refuses to start beside another swarm, or from a copy of a running node's directory.
         """
         addrs, unresolved = await self._peers.resolve()
-        own_state = self._new_run(self._given_addr(), record.identity)
+        own_state = self._new_peer_state(self._configured_addr(), record.identity)
         survey = {
             **await self._peers.survey([*addrs, record.addr], own_state.node_id),
             **unresolved,
@@ -249,7 +249,9 @@ class ReplicaStartup:
 
     async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise."""
-        formation = Formation(self._new_run(self._given_addr()), self._policy.bootstrap_expect)
+        formation = Formation(
+            self._new_peer_state(self._configured_addr()), self._policy.bootstrap_expect
+        )
         pause = PAUSE_FIRST_S
         async with self._serve_surveys(lambda _: formation.own):
             while True:
@@ -302,13 +304,14 @@ class ReplicaStartup:
             async with endpoint.serving(lambda _: None):
                 yield
 
-    def _given_addr(self) -> str:
+    def _configured_addr(self) -> str:
         """Return the address to advertise, or "" if the arguments leave it open."""
         if self.settings.advertise_addr is None and self._listen.is_any:
             return ""
         return str(addresses.advertise_address(self.settings.advertise_addr, self._listen))
 
-    def _new_run(self, addr: str, identity: Identity | None = None) -> PeerState:
+    def _new_peer_state(self, addr: str, identity: Identity | None = None) -> PeerState:
+        """Return this replica's state with a new run id, by which it finds itself in a survey."""
         ids = () if identity is None else (identity.node_id, identity.swarm_id)
         return PeerState(secrets.token_hex(16), addr, self.settings.name or "", *ids)
 
@@ -334,10 +337,10 @@ class ReplicaStartup:
         peers = {addr: all_answers[addr] for addr in addrs}
         if not self._policy.is_listed and _find_run(peers, self._own_state.run) is not None:
             self._set_listed(True)  # DNS was out of date at the start
-            known = machine.agent.description
-            labels = {**known.engine_labels, **self._labels}
-            described = attrs.evolve(known, engine_labels=labels)
-            member.node.driver.post(FromExecutor(DescriptionChanged(described)))
+            current = machine.agent.description
+            labels = {**current.engine_labels, **self._labels}
+            description = attrs.evolve(current, engine_labels=labels)
+            member.node.driver.post(FromExecutor(DescriptionChanged(description)))
         return {**peers, **unresolved}, all_answers
 
     async def _report_delay(self, member: Member) -> None:
@@ -362,14 +365,18 @@ class ReplicaStartup:
 
     async def _rediscover_peers(self, member: Member) -> None:
         """Survey the peers while the node has no leader, or lacks the role that it should have."""
-        pause, was_lost = PAUSE_MAX_S, False
+        pause, was_leaderless = PAUSE_MAX_S, False
         while True:
             await trio.sleep(pause)
-            is_lost = lacks_leader(member.node.machine)
+            is_leaderless = lacks_leader(member.node.machine)
             if member.node.halted is not None:
                 return
             # An ordinary election ends before the second check.
-            if (is_lost and was_lost) or self._awaits_promotion or not self._policy.is_listed:
+            if (
+                (is_leaderless and was_leaderless)
+                or self._awaits_promotion
+                or not self._policy.is_listed
+            ):
                 with suppress(SwarmError):
                     await (self._request_promotion if self._awaits_promotion else self._survey)(
                         member
@@ -377,7 +384,7 @@ class ReplicaStartup:
                 pause = min(pause * 1.5, RUNNING_PAUSE_MAX_S)
             else:
                 pause = PAUSE_MAX_S
-            was_lost = is_lost
+            was_leaderless = is_leaderless
 
     async def _wait_for_role(self, member: Member) -> None:
         """Wait until the node is ready as a manager, or as a worker that cannot be promoted yet."""
@@ -452,6 +459,7 @@ class ReplicaStartup:
 
 
 def _find_run(survey: Survey, run: str) -> str | None:
+    """Return the address at which the replica with this run id answered the survey, if it did."""
     return next((addr for addr, state in states_of(survey).items() if state.run == run), None)
 
 

@@ -93,10 +93,10 @@ class Member(NodeBackend):
     def own_node(self) -> Node:
         """This node as last seen here: by a manager in its store, by a worker in its session."""
         machine = self.node.machine
-        known = machine.agent.node
+        node = machine.agent.node
         if machine.manager is not None:
-            known = machine.store.node(machine.node_id) or known
-        return known or Node(machine.node_id, addr=self.addr)
+            node = machine.store.node(machine.node_id) or node
+        return node or Node(machine.node_id, addr=self.addr)
 
     @property
     def has_stopped(self) -> bool:
@@ -238,11 +238,11 @@ class Member(NodeBackend):
     # -- writing
 
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
-        limit = REQUEST_TIMEOUT_S if timeout is None else timeout
+        timeout_s = REQUEST_TIMEOUT_S if timeout is None else timeout
         if traces.is_traced():
-            send = partial(self.node.request, body, timeout_s=limit, scope=self.scope)
+            send = partial(self.node.request, body, timeout_s=timeout_s, scope=self.scope)
             return await traces.request(self.loop, self.node, body, send)
-        return await self.node.request(body, timeout_s=limit, scope=self.scope)
+        return await self.node.request(body, timeout_s=timeout_s, scope=self.scope)
 
     async def call(self, body: Any) -> Any:
         """Send the machine a call that is not a request, such as ``HandOver``, from any loop."""
@@ -275,7 +275,7 @@ class Member(NodeBackend):
         return UnlockKey(swarm.unlock_key).text if swarm.unlock_key else ""
 
     async def wait_unlock_key_in_use(self, written: Swarm) -> None:
-        # A user who sees a new key may stop the node at once, and must then need that key.
+        # A user who gets a new key may stop the node at once. That key must then unlock its disk.
         with trio.move_on_after(REWRAP_WAIT_S):
             while not self.has_stopped and self.store.version < written.version:
                 await self.node.wait_changed()

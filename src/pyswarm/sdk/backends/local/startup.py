@@ -145,8 +145,8 @@ async def refresh_description(
             described_at = now
             with suppress(SwarmError, OSError):
                 latest = describe()
-        known = node.machine.agent.description
+        current = node.machine.agent.description
         labels = {**latest.engine_labels, **check.labels(now)}
-        description = attrs.evolve(latest, engine_labels=labels, tls=known.tls)
-        if description != known and node.halted is None:
+        description = attrs.evolve(latest, engine_labels=labels, tls=current.tls)
+        if description != current and node.halted is None:
             node.driver.post(FromExecutor(DescriptionChanged(description)))

@@ -69,7 +69,9 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     store = manager.store
     leader_id = manager.leader.node_id if manager.leader is not None else ""
     raft = manager.replica.status()
-    seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
+    reachability_by_id = {
+        follower.id: follower.reachability.name.lower() for follower in raft.followers
+    }
     if manager.replica.role is RaftRole.LEADER:
         answering = [
             follower.id for follower in raft.followers if follower.heard_ticks_ago is not None
@@ -77,9 +79,9 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
         # Raft's status reports reachability only for voters.
         for id in manager.replica.active_members():
             if id == raft.id or id in answering:
-                seen[id] = "reachable"
+                reachability_by_id[id] = "reachable"
     elif not leader_id:
-        seen = {
+        reachability_by_id = {
             id: "reachable"
             if id == manager.replica.id or manager.is_reachable(id)
             else "unreachable"
@@ -88,14 +90,11 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     managers = []
     for other in store.nodes():
         if other.manager is not None:
-            state = seen.get(other.manager.member_id, "unknown")
-            addr, is_leader, is_voter = (
-                other.manager.addr,
-                other.id == leader_id,
-                other.manager.is_voter,
-            )
+            reachability = reachability_by_id.get(other.manager.member_id, "unknown")
+            addr, is_voter = other.manager.addr, other.manager.is_voter
+            is_leader = other.id == leader_id
             managers.append(
-                ManagerState(other.id, other.hostname, addr, is_leader, state, is_voter)
+                ManagerState(other.id, other.hostname, addr, is_leader, reachability, is_voter)
             )
     return tuple(managers)
 
@@ -133,7 +132,7 @@ def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
         member = raft.configuration.get(follower.id)
         if member is None:
             continue
-        node, ago = node_of_member(member), follower.heard_ticks_ago
+        node, ticks_ago = node_of_member(member), follower.heard_ticks_ago
         followers.append(
             Follower(
                 node.node_id,
@@ -142,7 +141,7 @@ def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
                 follower.state.name.lower(),
                 follower.lag,
                 follower.reachability.name.lower(),
-                None if ago is None else ago * tick_s,
+                None if ticks_ago is None else ticks_ago * tick_s,
             )
         )
     return tuple(followers)

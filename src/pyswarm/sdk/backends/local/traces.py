@@ -48,8 +48,8 @@ async def request(
             turn.end()
         if isinstance(value, Service):
             parent = trace.set_span_in_context(span)
-            follower = _TaskSpans(tracer, parent, value)
-            loop.soon(lambda: trio.lowlevel.spawn_system_task(follower.follow, node))
+            task_spans = _TaskSpans(tracer, parent, value)
+            loop.soon(lambda: trio.lowlevel.spawn_system_task(task_spans.follow, node))
     return value
 
 
