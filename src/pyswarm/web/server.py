@@ -17,6 +17,7 @@ from functools import cache, partial
 from hmac import compare_digest
 from importlib.resources import files
 from ipaddress import ip_address
+from os.path import splitext
 from socket import gethostname
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
@@ -109,6 +110,9 @@ class WebServer:
         (DNS rebinding) would let another site read the dashboard."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
+        except ValueError:
+            return False
+        try:
             ip_address(name)
         except ValueError:
             return name in ("localhost", self._host)
@@ -126,7 +130,9 @@ class WebServer:
             case "task" | "service" | "list" | "whatif":
                 async with self._query_limiter:
                     return await self._answer_query(head, unquote(id), query)
-        return _static_file(path or "index.html")
+        if (file := _static_files().get(path or "index.html")) is None:
+            return failure(404, f"there is no page {path!r}")
+        return file
 
     async def _answer_query(
         self, query_kind: str, id: str, query: Mapping[str, Sequence[str]]
@@ -187,13 +193,13 @@ def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
 
 
 @cache
-def _static_file(path: str) -> Response:
-    """Return a static file of the dashboard. All of them are in one directory."""
-    suffix = path[path.rfind(".") :]
-    file = files("pyswarm.web") / "page" / path
-    if "/" in path or suffix not in CONTENT_TYPES or not file.is_file():
-        return failure(404, f"there is no page {path!r}")
-    return Response(200, file.read_bytes(), f"{CONTENT_TYPES[suffix]}; charset=utf-8")
+def _static_files() -> dict[str, Response]:
+    """Return the static files of the dashboard by name. All of them are in one directory."""
+    return {
+        file.name: Response(200, file.read_bytes(), f"{content_type}; charset=utf-8")
+        for file in (files("pyswarm.web") / "page").iterdir()
+        if (content_type := CONTENT_TYPES.get(splitext(file.name)[1]))
+    }
 
 
 # -- serving

@@ -245,6 +245,8 @@ def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
 
             assert await ask("") == 200
             assert await ask("", headers={"Host": "evil.example"}) == 403
+            assert await ask("", headers={"Host": "[::1"}) == 403
+            assert await ask("x" * 300 + ".js") == 404
             assert await ask("", method="POST", data=b"") == 405
             assert await ask("server.py") == 404
             assert await ask("%2e%2e/server.py") == 404
