@@ -1,8 +1,8 @@
 """Backups: a manager's state directory, and a file ``backup.json`` with checksums.
 
 A *hot* backup is written from a running manager's memory: one snapshot of the store, the few
-entries behind it, the node's small state, and new data keys, wrapped by the swarm's unlock key
-while autolock is on. A *cold* backup is a copy of the directory of a stopped manager. In both,
+entries that follow it, the node's state records, and new data keys, wrapped by the swarm's unlock
+key while autolock is on. A *cold* backup is a copy of the directory of a stopped manager. In both,
 ``backup.json`` is written last. It lists every file with its size and SHA-256, and ends with its
 own checksum; a directory without it is not a (complete) backup.
 
@@ -156,7 +156,7 @@ def read_manifest(path: Path) -> Backup:
 
 
 def copy_files(source: Path, target: Path) -> None:
-    """Copy and sync the files of a state directory, without its lock and a backup's
+    """Copy and sync the files of a state directory, except for its lock file and any
     ``backup.json``."""
     files = SystemFiles()
     for path in _state_files(source):

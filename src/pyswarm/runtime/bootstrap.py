@@ -1,7 +1,8 @@
 """Prepares a node: for a new swarm, to join one, or to restart from its directory.
 
 Everything that must not be reproducible (keys, tokens, the node's random seed) comes from the
-system's entropy here; the machine gets it as values. In virtual time, seeds repeat but keys do not.
+system's entropy here; the machine gets it as values. In virtual time, seeds are reproducible but
+keys are not.
 """
 
 from __future__ import annotations
@@ -167,7 +168,8 @@ def settings(options: Mapping[str, Any]) -> Settings:
 
 
 def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
-    """Return a node's options with its plug-ins and their names, as ``Settings`` takes them."""
+    """Validate the plug-ins among a node's options, and return the options in the form that
+    ``Settings`` takes. The added ``plugins`` option lists their names."""
     options = dict(options)
     admission = options["admission"] = admission_functions(options.get("admission", ()))
     drivers = options["ipam"] = checked_drivers(options.get("ipam", {}))
@@ -186,7 +188,8 @@ def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def check_storage(storage: object, state_dir: object) -> None:
-    """Raise ``InvalidArgument`` unless ``storage`` is a storage, and the only place for state."""
+    """Raise ``InvalidArgument`` if ``storage`` does not implement the ``Storage`` protocol, or if
+    ``state_dir`` is given as well."""
     if state_dir is not None:
         raise InvalidArgument("give a state_dir or a storage, not both")
     methods = [getattr(storage, name, None) for name in ("load", "write")]
@@ -253,20 +256,20 @@ def _checked_executor(settings: Settings) -> Executor:
 def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     """Return the executor's description of the node, with the name and labels from the settings."""
     description = executor.describe()
-    own = {}
+    builtin_labels = {}
     if isinstance(settings.network, TlsNetwork):
         overlay_obstacle = obstacle(executor)
-        own = {NO_OVERLAY_LABEL: overlay_obstacle} if overlay_obstacle else {}
+        builtin_labels = {NO_OVERLAY_LABEL: overlay_obstacle} if overlay_obstacle else {}
         if has_overlay_networking(executor):
-            own[OVERLAY_LABEL] = "kernel"
+            builtin_labels[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
-                _, own[TUNNEL_LABEL] = key_pair(executor)
+                _, builtin_labels[TUNNEL_LABEL] = key_pair(executor)
     if settings.plugins:
-        own[PLUGINS_LABEL] = ",".join(settings.plugins)
+        builtin_labels[PLUGINS_LABEL] = ",".join(settings.plugins)
     return attrs.evolve(
         description,
         hostname=settings.name or description.hostname,
-        engine_labels={**description.engine_labels, **settings.labels, **own},
+        engine_labels={**description.engine_labels, **settings.labels, **builtin_labels},
         data_path_addr=data_path_address(settings.data_path_addr or ""),
     )
 
@@ -409,9 +412,9 @@ class _CloseOnError:
 
 
 def remotes(addrs: str | Sequence[str], options: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the addresses of the managers to ask, checked. Raises ``InvalidArgument``."""
-    listed = trimmed((addrs,) if isinstance(addrs, str) else tuple(addrs))
-    if not listed or not all(isinstance(addr, str) and addr for addr in listed):
+    """Validate and return the addresses of the managers to contact. Raises ``InvalidArgument``."""
+    addresses = trimmed((addrs,) if isinstance(addrs, str) else tuple(addrs))
+    if not addresses or not all(isinstance(addr, str) and addr for addr in addresses):
         raise InvalidArgument("joining needs the address of a manager")
     if options.get("network") is None and options.get("listen_addr") is None:
         raise InvalidArgument(
@@ -419,11 +422,11 @@ def remotes(addrs: str | Sequence[str], options: Mapping[str, Any]) -> tuple[str
             hint="TlsNetwork() for managers of other processes; nodes of one process are all given "
             "the same MemoryNetwork()",
         )
-    return listed
+    return addresses
 
 
 def checked_token(text: str) -> str:
-    """Return the join token, checked. Raises ``InvalidJoinToken``."""
+    """Validate and return the join token. Raises ``InvalidJoinToken``."""
     return str(JoinToken.parse(text))
 
 
@@ -593,9 +596,9 @@ async def resume(settings: Settings, disk: Disk, recovered: RecoveredState) -> P
 def _with_former_addresses(
     settings: Settings, disk: Disk, record: NodeRecord, *, may_move: bool = False
 ) -> Settings:
-    """Return the settings of a restart. Without ``listen_addr``, a node that used TLS does so
-    again, and addresses that were not given are those of its last run. With port 0, a manager that
-    cannot move gets the port that was picked for it before."""
+    """Return the settings for a restart. Without ``listen_addr``, a node that used TLS does so
+    again, and any address that was not given defaults to that of its last run. With port 0, a
+    manager that cannot move gets the port that was picked for it before."""
     network = settings.network
     if isinstance(network, DefaultNetwork) and disk.certificates.load() is not None:
         network = TlsNetwork()
@@ -606,8 +609,8 @@ def _with_former_addresses(
         if former.listen is None or may_move or not _has_fixed_address(settings, record):
             return settings
         any_port = attrs.evolve(listen_address(former.listen), port=0)
-        is_same = listen_address(settings.listen_addr) == any_port
-        return attrs.evolve(settings, listen_addr=former.listen) if is_same else settings
+        asks_for_any_port = listen_address(settings.listen_addr) == any_port
+        return attrs.evolve(settings, listen_addr=former.listen) if asks_for_any_port else settings
     return attrs.evolve(
         settings,
         network=network,

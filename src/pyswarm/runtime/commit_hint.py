@@ -1,8 +1,9 @@
 """Remembers how much of a manager's log is committed, for a restart without a quorum.
 
 Raft does not store its commit index, because the next leader reports it. Until there is one, a
-restarted manager would know only its last snapshot, and stale reads would go back to that. The hint
-may be out of date or missing: it only decides how much is applied before a leader is known.
+restarted manager would know only its last snapshot, and stale reads would return that old state.
+The hint may be out of date or missing: it only decides how much is applied before a leader is
+known.
 """
 
 from __future__ import annotations
@@ -59,8 +60,8 @@ async def wait_replayed(node: RunningNode) -> None:
     contacting the others."""
     while (manager := node.machine.manager) is not None and node.halted is None:
         replica = manager.replica
-        is_alone = replica.configuration.voters == (replica.id,) and not manager.disk_error
+        can_elect_itself = replica.configuration.voters == (replica.id,) and not manager.disk_error
         is_behind = manager.is_restoring or replica.applied_index < replica.commit_index
-        if not is_behind and (node.machine.is_leader or not is_alone):
+        if not is_behind and (node.machine.is_leader or not can_elect_itself):
             return
         await trio.sleep(REPLAY_POLL_S)

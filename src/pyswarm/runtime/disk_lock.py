@@ -1,8 +1,8 @@
 """Autolock on disk: wraps the directory's keys with the swarm's unlock key.
 
-The machine names the key (``WrapKeys``), and a newer effect replaces an older one. While the disk
-is full, wrapping is retried. A node that stops makes a last attempt, because a user who sees a new
-unlock key may stop the node at once, and the disk must then be locked with that key.
+The machine supplies the key in a ``WrapKeys`` effect, and a newer effect replaces an older one.
+While the disk is full, wrapping is retried. A node that stops makes a last attempt, because a user
+who sees a new unlock key may stop the node at once, and the disk must then be locked with that key.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from pyswarm.runtime.node_disk import Disk
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull
 
-RETRY_S = 1.0  # the pause between two tries on a full disk
-LAST_TRY_S = 5.0  # the timeout of the last try, which writes one small file
+RETRY_S = 1.0  # the pause between two attempts on a full disk
+LAST_TRY_S = 5.0  # the timeout of the last attempt, which writes one small file
 
 
 class KeyWrapper:
-    """Wraps one node's keys, in the background of its loop."""
+    """Wraps one node's keys in a background task. ``answer`` is called after each wrap, with
+    whether a new snapshot is needed."""
 
     def __init__(
         self, disk: Disk, answer: Callable[[bool], None], observe: Callable[[Observed], None]

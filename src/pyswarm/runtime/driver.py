@@ -3,8 +3,7 @@
 Any thread may put inputs into the inbox. The driver takes them out in order (``gather`` may combine
 several into one), steps the machine, and hands each effect to ``perform``, which must not wait.
 With an empty inbox it sleeps until the next input or the machine's next deadline. While it sleeps,
-:meth:`Driver.act` steps the machine in the caller's task: a switch of tasks costs more than many
-steps.
+:meth:`Driver.act` steps the machine in the caller's task: a task switch costs more than many steps.
 
 The swarm may share its program's loop, and a busy loop delays heartbeats. So the driver measures
 how late it wakes and reports it (``on_lag``).
@@ -28,14 +27,14 @@ from pyswarm.machine import Effect, Machine
 INPUTS_PER_BATCH = 64  # inputs that are handled before the driver yields to other tasks
 BATCH_MAX_S = 0.01
 """The time after which the driver yields to other tasks, even within a batch of inputs. While the
-machine works in slices, as on a snapshot, every input costs a slice."""
+machine does long work in slices, such as encoding a snapshot, every input also runs one slice."""
 
 EFFECTS_AT_ONCE = 32
 """If a step finishes in time and has at most this many effects, the driver performs them without
 reading the clock in between."""
 
 STEP_S = 1e-4
-"""With a simulated clock, the least time until a machine is woken again. Real steps take time.
+"""With a simulated clock, the minimum time until a machine is woken again. Real steps take time.
 Without this, a deadline that stays due after a step would stop the clock for ever."""
 
 TIMER_NEAR_S = 0.005
@@ -139,7 +138,7 @@ class Driver:
             self._timer_at, self._timer.deadline = at, trio.current_time() + (at - now)
 
     def stop(self) -> None:
-        """Let :meth:`run` return after the current input."""
+        """Make :meth:`run` return after the current input."""
         self._stopped = True
         self._wakeup.notify()
 
@@ -173,9 +172,9 @@ class Driver:
                 break
             self._step(self._gather(self._inbox), until)
         self._next_deadline = self._machine.wake_at()
-        is_free = not self._stopped and not self._effects
+        may_step = not self._stopped and not self._effects
         if (
-            is_free
+            may_step
             and self._next_deadline is not None
             and self._next_deadline <= self._clock.monotonic()
         ):
@@ -208,11 +207,11 @@ class Driver:
             await self._wakeup.wait()
             return
         if at < self._timer_at:
-            left = at - self._clock.monotonic()
-            if left <= 0 or self._wakeup.is_pending:
+            remaining = at - self._clock.monotonic()
+            if remaining <= 0 or self._wakeup.is_pending:
                 await trio.lowlevel.checkpoint()
                 return
-            self._timer_at, self._timer.deadline = at, trio.current_time() + left
+            self._timer_at, self._timer.deadline = at, trio.current_time() + remaining
         try:
             await self._wakeup.wait()
         finally:
@@ -222,8 +221,9 @@ class Driver:
 
 
 class VirtualDriver(Driver):
-    """Runs a machine in virtual time. Its steps are callbacks of the clock, not turns of a task,
-    so an idle swarm needs no pass of the loop. Its task only waits for the end."""
+    """Runs a machine in virtual time. Its steps run as callbacks of the clock instead of in a task,
+    so an idle swarm needs no iteration of the event loop. Its task only waits until the driver
+    stops."""
 
     async def run(self) -> None:
         clock = virtual_clock()
@@ -271,14 +271,14 @@ class VirtualDriver(Driver):
             self._set_timer(max(at, clock.now + STEP_S))
 
     def _set_timer(self, at: float) -> None:
-        def ring() -> None:
+        def on_timer() -> None:
             if self._timer_at == at:
                 self._timer_at = inf
                 self._run_pending()
 
         if at < self._timer_at and not self._stopped:
             self._timer_at = at
-            self._virtual.call_at(at, ring)
+            self._virtual.call_at(at, on_timer)
 
     def _step_in_virtual_time(self, input: Any) -> None:
         machine, clock = self._machine, self._virtual

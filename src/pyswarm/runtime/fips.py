@@ -1,7 +1,7 @@
 """Enforces FIPS mode. A swarm that was created by a node in FIPS mode accepts only such nodes.
 
-The executor says whether a node is in FIPS mode (``NodeDescription.fips``). The token tells a
-joining node whether the swarm demands it (``SWMTKN-2-1-…``), before it contacts a manager.
+The executor reports whether a node is in FIPS mode (``NodeDescription.fips``). The token tells a
+joining node whether the swarm requires it (``SWMTKN-2-1-…``), before it contacts a manager.
 """
 
 from __future__ import annotations

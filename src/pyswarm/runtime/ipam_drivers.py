@@ -1,8 +1,8 @@
 """Calls custom IPAM drivers on the leader, outside its turns.
 
 The pending calls are derived from the store: a network with a custom driver and no subnets needs
-``allocate``, and an entry in ``Swarm.subnet_releases`` needs ``release``. Each result returns as a
-request. A call is repeated until its request is committed, so neither a crash nor a change of
+``allocate``, and an entry in ``Swarm.subnet_releases`` needs ``release``. Each result is submitted
+as a request. A call is repeated until its request is committed, so neither a crash nor a change of
 leader leaks a subnet.
 """
 
@@ -59,13 +59,13 @@ class IpamDrivers:
         self._limit = trio.CapacityLimiter(CALLS_MAX)
 
     async def run(self) -> None:
-        """Serve the store's networks whenever this node leads, until it stops."""
+        """Make the pending driver calls whenever this node is the leader, until the node stops."""
         node = self._node
         async with trio.open_nursery() as nursery:
             while node.halted is None:
                 if node.machine.is_leader and node.store.has_swarm:
                     version = node.store.version
-                    for network_id, name in self._due():
+                    for network_id, name in self._pending_calls():
                         if name in self._drivers and network_id not in self._busy:
                             self._busy.add(network_id)
                             nursery.start_soon(self._serve, network_id, name)
@@ -75,7 +75,7 @@ class IpamDrivers:
                 await node.wait_changed()
             nursery.cancel_scope.cancel()
 
-    def _due(self) -> list[tuple[str, str]]:
+    def _pending_calls(self) -> list[tuple[str, str]]:
         """Return the id and driver of each network that needs a call."""
         store = self._node.store
         waiting = filter(awaits_subnets, store.networks())
@@ -88,7 +88,7 @@ class IpamDrivers:
         node, pauses = self._node, backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         try:
             while node.halted is None and node.machine.is_leader:
-                if (network_id, name) not in self._due():
+                if (network_id, name) not in self._pending_calls():
                     return
                 is_removed = node.store.network(network_id) is None
                 try:

@@ -151,7 +151,8 @@ def check_addresses(network: Network, listen: str | None, advertise: str | None)
 
 
 def data_path_address(text: str) -> str:
-    """Return the address of the node's networks as an IP. Raises ``InvalidArgument``."""
+    """Return the IP address for the node's overlay traffic, or "" for an empty string. Raises
+    ``InvalidArgument``."""
     return addresses.data_path_address(text) if text else ""
 
 
@@ -179,8 +180,9 @@ def check_not_moved(location: Location, known_addr: str) -> None:
 def preferred_address(network: Network, record: NodeRecord, listen: str | None) -> str:
     """Return the former address of a node that restarts without an advertised one.
 
-    A worker takes the host's new address; a manager keeps the one in its log (it may be behind a
-    NAT), and the error says what to do if that is wrong.
+    If the host no longer has that address, a worker takes the host's new one. A manager keeps the
+    one in its log, since it may be behind a NAT, and logs a warning that explains what to do
+    otherwise.
     """
     if not isinstance(network, TlsNetwork) or addresses.is_local_address(record.addr):
         return record.addr
@@ -207,8 +209,8 @@ def reserve_address(
     """Reserve the requested address, or else the node's previous one (``preferred``), or else any
     free one."""
     if isinstance(network, TlsNetwork):
-        own = network.for_node(listen, advertise, preferred)
-        return Location(own, own.advertised)
+        node_network = network.for_node(listen, advertise, preferred)
+        return Location(node_network, node_network.advertised)
     endpoint = network.attach(advertise or preferred, lambda: None, lambda *_: None)
     endpoint.close()
     return Location(network, endpoint.addr)

@@ -4,7 +4,7 @@ The manager requests the log from the task's node batch by batch, with numbered 
 (``LogsRequest``). The node waits a little for lines and answers (``LogsResponse``); a repeated
 request gets the same answer. So the reader sets the pace, a lost message costs a repeated request,
 and the stream of a reader that disappears times out. Only runtimes exchange these messages; the
-machines do not see them. Nodes answer managers only.
+machines do not see them. Nodes answer only requests from managers.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ class LogQuery:
 
 @attrs.frozen
 class LogsRequest:
-    """A reader requests the next lines. ``stream`` is its id, ``question`` counts from 1."""
+    """A reader requests the next lines. ``stream`` identifies the reader, and ``question`` is the
+    request's sequence number, starting at 1."""
 
     stream: int
     question: int
@@ -71,8 +72,8 @@ class LogsCancel:
 
 @attrs.frozen
 class LogsResponse:
-    """A node's response. ``ended`` means that no more lines follow, and ``error`` holds the cause
-    in its wire form."""
+    """A node's response to the request with the same ``stream`` and sequence number (``question``).
+    ``ended`` means that no more lines follow, and ``error`` holds the cause in its wire form."""
 
     stream: int
     question: int
@@ -90,8 +91,8 @@ class LogSource(Protocol):
 
 
 class Broker:
-    """Exchanges messages with the brokers of other nodes. Only managers send requests
-    (``questions``), and every node answers them."""
+    """Exchanges messages with the brokers of other nodes. ``questions`` lists the request classes,
+    which only managers may send. ``answers`` is the response class, which every node may send."""
 
     questions: ClassVar[tuple[type, ...]]
     answers: ClassVar[type]
@@ -115,6 +116,7 @@ class Broker:
                 self._token.run_sync_soon(self._take, identity.node_id, addr, message)
 
     def _take(self, sender: str, addr: str, message: Any) -> None:
+        """Handle a message in the node's loop."""
         raise AssertionError("abstract")
 
 
@@ -141,17 +143,17 @@ class LogBroker(Broker):
                     reader.send_nowait(message)
             return
         key = (addr, message.stream)
-        request = self._serving.get(key)
+        channel = self._serving.get(key)
         if isinstance(message, LogsCancel):
-            if request is not None:
-                request.close()
-        elif request is not None:
+            if channel is not None:
+                channel.close()
+        elif channel is not None:
             with suppress(trio.WouldBlock, trio.ClosedResourceError):
-                request.send_nowait(message)
+                channel.send_nowait(message)
         elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
-            self._serving[key], questions = trio.open_memory_channel[LogsRequest](2)
+            self._serving[key], requests = trio.open_memory_channel[LogsRequest](2)
             self._serving[key].send_nowait(message)
-            self._nursery.start_soon(self._serve, key, message.query, questions)
+            self._nursery.start_soon(self._serve, key, message.query, requests)
 
     # -- serving
 
@@ -159,18 +161,18 @@ class LogBroker(Broker):
         self,
         key: tuple[str, int],
         query: LogQuery,
-        questions: trio.MemoryReceiveChannel[LogsRequest],
+        requests: trio.MemoryReceiveChannel[LogsRequest],
     ) -> None:
-        answer = LogsResponse(key[1], 0)
+        response = LogsResponse(key[1], 0)
         try:
             async with self._batches(query) as batches:
-                while not answer.ended:
-                    request = await _next_request(questions)
+                while not response.ended:
+                    request = await _next_request(requests)
                     if request is None:
                         return
-                    if request.question != answer.question:
-                        answer = await _answer(batches, request)
-                    self._node.send(key[0], answer)
+                    if request.question != response.question:
+                        response = await _answer(batches, request)
+                    self._node.send(key[0], response)
         finally:
             del self._serving[key]
 
@@ -214,12 +216,12 @@ class LogBroker(Broker):
                 raise batches.error
             return
         stream = next(self._numbers)
-        send, answers = trio.open_memory_channel[LogsResponse](2)
+        send, responses = trio.open_memory_channel[LogsResponse](2)
         self._reading[stream] = node_id, send
         try:
-            for question in itertools.count(1):
-                request = LogsRequest(stream, question, query)
-                response = await self._request_batch(node_id, addr, request, answers)
+            for number in itertools.count(1):
+                request = LogsRequest(stream, number, query)
+                response = await self._request_batch(node_id, addr, request, responses)
                 if response.lines:
                     await put(response.lines)
                 if response.error is not None:
@@ -235,14 +237,14 @@ class LogBroker(Broker):
         node_id: str,
         addr: str,
         request: LogsRequest,
-        answers: trio.MemoryReceiveChannel[LogsResponse],
+        responses: trio.MemoryReceiveChannel[LogsResponse],
     ) -> LogsResponse:
         for _ in range(ATTEMPTS_MAX):
             if not self._node.send(addr, request, node_id):
                 break
             with trio.move_on_after(RESPONSE_TIMEOUT_S):
                 while True:
-                    response = await answers.receive()
+                    response = await responses.receive()
                     if response.question == request.question:
                         return response
         raise Unavailable(f"the node at {addr} does not answer: its logs cannot be read")
@@ -271,15 +273,15 @@ class _Batches:
         return tuple(lines)
 
 
-async def _next_request(questions: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
+async def _next_request(requests: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
     """Return the reader's next request; None if it has finished or disappeared."""
     with trio.move_on_after(IDLE_S), suppress(trio.EndOfChannel):
-        return await questions.receive()
+        return await requests.receive()
     return None
 
 
 async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
-    """Answer one request: with lines, without lines yet, or with the end."""
+    """Return the next lines or the end of the log, or an empty response after ``POLL_S``."""
     with trio.move_on_after(POLL_S):
         lines = await batches.take()
         if lines is not None:

@@ -1,4 +1,4 @@
-"""The interface of networks between nodes, and a network in memory.
+"""The transport interface between nodes, and an in-memory implementation.
 
 A network delivers messages and authenticates their sender. Messages are immutable values, which may
 be lost, delayed or duplicated, but never changed. :class:`MemoryNetwork` connects the nodes of one
@@ -70,7 +70,7 @@ class MemoryNetwork:
     """Connects the nodes of one process, without sockets.
 
     A sender's identity is the one that its own machine states. Safe to use from several threads.
-    ``cut(a, b)`` loses every message between two addresses until ``heal``.
+    ``cut(a, b)`` drops every message between two addresses until ``heal``.
     """
 
     def __init__(self) -> None:
@@ -105,11 +105,11 @@ class MemoryNetwork:
         return tuple(self._endpoints)
 
     def cut(self, one: str, other: str) -> None:
-        """Lose everything between two addresses, both ways."""
+        """Drop all messages between two addresses, in both directions."""
         self._cuts[one, other] = self._cuts[other, one] = None
 
     def isolate(self, addr: str) -> None:
-        """Cut ``addr`` off from everyone."""
+        """Cut ``addr`` off from all other nodes."""
         for other in self._endpoints:
             if other != addr:
                 self.cut(addr, other)

@@ -4,11 +4,11 @@
 disk, a network and an executor. Only this module carries out the machine's effects:
 
 ================ =============================================================================
-``SendTo``       to the network; payloads are opened here, only for the node that may see them
+``SendTo``       to the network; payloads are unsealed here, only for the node that may see them
 ``PersistLog``   to the log's storage, on its own disk thread; ``Persisted`` is the answer
-``SaveSnapshot`` to the same thread, beside the log's writes
+``SaveSnapshot`` to the same thread, separately from the log's writes
 ``WrapKeys``     to the keys of the node's directory (see ``storage.autolock``)
-``SaveBlob``     to the node's own small state
+``SaveBlob``     to the node's state records
 ``Perform``      to the executor, through its bridge
 ``Reply``        to the caller that waits in :meth:`RunningNode.call`
 ``Published``    to watchers
@@ -97,7 +97,7 @@ REQUEST_TIMEOUT_S = 20.0
 
 RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 0.5
-"""The longest pause between tries of a request while there is no leader."""
+"""The longest pause between attempts at a request while there is no leader."""
 
 RECORD_RETENTION_MIN_S = 2.0
 """The time for which a request's record is certain to exist: no swarm handles enough requests in
@@ -121,7 +121,7 @@ class _CallTimedOut(Exception):
 
 
 class RunningNode:
-    """A running node, made by :func:`run_node`."""
+    """A running node, created by :func:`run_node`."""
 
     def __init__(
         self,
@@ -152,11 +152,11 @@ class RunningNode:
         self._disk = disk
         self._waiters: dict[int, Waiter] = {}
         self._next_token = 0
-        self._request_ids = new_id(self._rng)
+        self._request_id_prefix = new_id(self._rng)
         """The common prefix of this run's request ids; a number follows it."""
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
-        self._forwards = BurstHint()
+        self._forward_bursts = BurstHint()
         self._yielded_at = float("-inf")
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
@@ -168,7 +168,7 @@ class RunningNode:
         )
         self._run_scope = trio.CancelScope(shield=True)
         self.message_handlers: dict[type, Callable[[Any, str, Any], None]] = {}
-        """Handlers of messages (logs) that the machine does not see, by class."""
+        """Handlers for the messages that bypass the machine, such as log requests, by class."""
         self.message_completers: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
@@ -220,8 +220,8 @@ class RunningNode:
         try:
             # Concurrent callers wait for the driver, so that their requests share a turn.
             is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
-            put = self.driver.post if is_concurrent else self.driver.act
-            put(Call(token, body, waiter.deadline))
+            submit = self.driver.post if is_concurrent else self.driver.act
+            submit(Call(token, body, waiter.deadline))
             if waiter.answered and now < self._yielded_at + INLINE_CALLS_MAX_S:
                 await trio.lowlevel.checkpoint_if_cancelled()
                 return waiter.unwrap()
@@ -260,7 +260,7 @@ class RunningNode:
                 call.repeat(request_id)
         elif not request_id:
             self._next_request += 1
-            request_id = f"{self._request_ids}.{self._next_request}"
+            request_id = f"{self._request_id_prefix}.{self._next_request}"
         started = self.clock.monotonic()
         caller = current_caller(self.machine)
         request = Request(request_id, body, None, scope, caller, call.id if call else "")
@@ -296,8 +296,8 @@ class RunningNode:
             try:
                 if is_in_doubt and self.clock.realtime() - started > RECORD_RETENTION_MIN_S:
                     store = await self._current_store(remaining)
-                    is_known = store.get("request", body.id) is not None
-                    if not is_known and not keeps_records(store, self.clock.realtime() - started):
+                    has_record = store.get("request", body.id) is not None
+                    if not has_record and not keeps_records(store, self.clock.realtime() - started):
                         break
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
                 is_sent = True
@@ -323,10 +323,10 @@ class RunningNode:
         manager = self.machine.manager
         return 0 if manager is None else manager.replica.committed_position[2]
 
-    async def _wait_for_new_term(self, term: int, longest: float) -> None:
+    async def _wait_for_new_term(self, term: int, timeout_s: float) -> None:
         """Pause between two attempts, but only until a new leader has committed something. By the
-        end of an election, the back-off has grown to a large part of the election's own time."""
-        with trio.move_on_after(longest):
+        end of an election the back-off is long, and waiting it out would add much to the outage."""
+        with trio.move_on_after(timeout_s):
             await trio.lowlevel.checkpoint()
             while self.halted is None and self._committed_term() == term:
                 await self.wait_changed()
@@ -410,17 +410,18 @@ class RunningNode:
         return Wake(self.clock.realtime())
 
     def _receive(self, identity: Any, addr: str, message: Any) -> None:
-        tap = self.message_handlers.get(type(message))
-        if tap is not None:
-            tap(identity, addr, message)
+        handler = self.message_handlers.get(type(message))
+        if handler is not None:
+            handler(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
-            # A caller waits for Raft's messages and for a forwarded request, so they skip the
-            # switch to the driver's task, unless several requests can share a turn. In memory, the
+            # Raft messages and forwarded requests delay a waiting caller, so they are handled
+            # inline, without a switch to the driver's task. Bursts of requests are queued instead,
+            # so that they can share a turn. So is everything on an in-memory network, where the
             # sender is another node in the middle of its own step.
             kind = type(message)
             is_urgent = self._is_over_sockets and (
                 kind is RaftPacket
-                or (kind in _FORWARDING and self._forwards.is_alone(self.clock.monotonic()))
+                or (kind in _FORWARDING and self._forward_bursts.is_alone(self.clock.monotonic()))
             )
             (self.driver.act if is_urgent else self.driver.post)(FromPeer(identity, addr, message))
 
@@ -465,6 +466,7 @@ class RunningNode:
                 raise AssertionError(f"nobody performs {effect!r}")
 
     def _send(self, to: str, message: Any) -> None:
+        """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
         if not self.drivers.hold(to, message):
             self._send_now(to, message)
 
@@ -501,11 +503,11 @@ class RunningNode:
 
         def done(error: BaseException | None) -> None:
             self.observer.observe("log.persist_s", self.clock.monotonic() - started)
-            answer = Persisted(ready.number, member_id)
+            result = Persisted(ready.number, member_id)
             if error is not None:
                 is_final = not isinstance(error, DiskFull)
-                answer = Persisted(ready.number, member_id, str(error), is_final)
-            self.driver.act(answer)
+                result = Persisted(ready.number, member_id, str(error), is_final)
+            self.driver.act(result)
 
         self._disk.persist(ready, done)
 
@@ -515,8 +517,8 @@ class RunningNode:
         def done(error: BaseException | None) -> None:
             if manager is not None:
                 manager.times.snapshots.add(self.clock.monotonic() - started)
-            text = None if error is None else str(error)
-            self.driver.post(SnapshotSaved(snapshot.index, member_id, text))
+            message = None if error is None else str(error)
+            self.driver.post(SnapshotSaved(snapshot.index, member_id, message))
 
         self._disk.save_snapshot(snapshot, keep_old, done)
 
@@ -556,7 +558,7 @@ class RunningNode:
             await self._halted.wait()
 
     def crash(self) -> None:
-        """Stop at once, as if the process had died: for tests of failure."""
+        """Stop at once, as if the process had died. This is meant for failure tests."""
         self._on_halted(Halted(CRASHED))
 
     async def run(self, executor: Any, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:

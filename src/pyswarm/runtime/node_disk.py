@@ -1,6 +1,6 @@
 """A node's disk, as its runtime uses it: the log, a few small records, the agent's tasks.
 
-It works over a directory and over memory (``state_dir=None``): both are a
+The state is kept in a directory or in memory (``state_dir=None``). Both are a
 :class:`~pyswarm.storage.StateDirectory`. A :class:`MemoryDirectory` outlives a node that
 crashes, so a node can be started again from it.
 """
@@ -61,8 +61,8 @@ class RecoveredState:
         record, log = self.record, self.log
         if record is None or log is None or log.snapshot is not None:
             return False
-        others = any(manager.node_id != record.identity.node_id for manager in record.managers)
-        return not others and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)
+        is_alone = all(manager.node_id == record.identity.node_id for manager in record.managers)
+        return is_alone and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)
 
     is_unfounded = is_init_unfinished  # the name in earlier releases
 
@@ -92,7 +92,7 @@ class Disk:
     is_lasting = is_persistent  # the name in earlier releases
 
     def load(self) -> RecoveredState:
-        """Return what is stored here. Blocking; call it once, before anything is written. Raises
+        """Return the stored state. Blocking; call it once, before anything is written. Raises
         ``MissingFile``, the errors of :meth:`.FileStorage.load`, and ``InvalidArgument`` for a
         record that is not a node's."""
         blob = self.directory.state.load(RECORD)
@@ -172,7 +172,7 @@ class Disk:
         self._held_readies += 1
         self._failed_ready = None
 
-        def then(error: BaseException | None) -> None:
+        def on_saved(error: BaseException | None) -> None:
             self._held_readies -= 1
             self._on_state_written(error)
             if error is None and self._failed_ready is None:
@@ -183,7 +183,7 @@ class Disk:
                 self._failed_ready = (ready.number, error)
             done(self._failed_ready[1])
 
-        self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", then)
+        self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", on_saved)
 
     def _on_state_written(self, error: BaseException | None) -> None:
         self._state_write_failed = error is not None
@@ -212,7 +212,7 @@ class Disk:
             self.directory.state.save(name, data, self._on_state_written)
 
     def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
-        """Store what the agent must know of a task after a restart, or delete it."""
+        """Store the task and status that the agent needs after a restart, or delete them."""
         if task is None or status is None:
             self.save(TASK_PREFIX + task_id, None)
         else:

@@ -22,7 +22,7 @@ from pyswarm.ioutil.shared_secret import derive_keys
 from pyswarm.node.formation import NoAnswer, PeerState
 from pyswarm.runtime.tls.forming import ask_peer
 
-RESOLVE_S = 5.0  # the timeout of resolving one name: the resolver's own for one attempt
+RESOLVE_S = 5.0  # the timeout for resolving one name, equal to one attempt of the resolver
 STRAGGLER_WAIT_S = 1.0
 """How long a survey waits for the other peers once a manager has answered. DNS may still list
 replicas that are gone, and connections to those only time out."""
@@ -76,7 +76,7 @@ class PeerList:
     async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
         """Return the peers' current addresses, and the names that could not be resolved."""
         addrs: list[str] = []
-        named: list[HostPort] = []
+        resolved: list[HostPort] = []
         family = socket.AF_INET6 if ":" in self.listen.host else socket.AF_INET
         unresolved: dict[str, NoAnswer] = {}
 
@@ -89,7 +89,7 @@ class PeerList:
             except (OSError, trio.TooSlowError):
                 unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
             else:
-                named.extend(HostPort(str(addr[4][0]), entry.port) for addr in address_infos)
+                resolved.extend(HostPort(str(addr[4][0]), entry.port) for addr in address_infos)
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:
@@ -98,8 +98,8 @@ class PeerList:
                 else:
                     nursery.start_soon(resolve, entry)
         # Debian maps a host's own name to 127.0.1.1, but its peers know it by another address.
-        own_host = self.own_host([*addrs, *map(str, named)])
-        for address in named:
+        own_host = self.own_host([*addrs, *map(str, resolved)])
+        for address in resolved:
             host = own_host if own_host is not None and is_loopback(address) else address.host
             addrs.append(str(HostPort(host, address.port)))
         return addrs, unresolved
@@ -121,7 +121,8 @@ class PeerList:
         return split(addr).port == self.listen.port and is_local_address(addr)
 
     def has_host(self, name: str) -> bool:
-        """Return whether an entry names this host, as ``web-0.app`` does the host ``web-0``."""
+        """Return whether an entry refers to the host ``name``. For example, the entry ``web-0.app``
+        refers to the host ``web-0``."""
         names = (entry.host for entry in self.entries if entry.port == self.listen.port)
         return any(not is_ip(host) and f"{host}.".startswith(f"{name.lower()}.") for host in names)
 

@@ -1,10 +1,10 @@
 """Restarts a node from a locked disk, after a lost quorum, or from a backup.
 
 When most managers are lost permanently, the others cannot elect a leader, so no request succeeds;
-the tasks run on. ``force_new_cluster`` makes one manager's log that of a swarm with this single
-manager. It keeps everything on its disk: objects, tokens, secrets, and the workers with their
-tasks, which find it at the address they know. Its new epoch keeps the old managers out: they must
-not be started from their old directories again.
+the tasks keep running. ``force_new_cluster`` turns one manager's log into the log of a swarm in
+which it is the only manager. It keeps everything on its disk: objects, tokens, secrets, and the
+workers with their tasks, which find it at the address they know. Its new epoch excludes the old
+managers, which must not be started from their old directories again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False
 
 
 def check_not_backup(state_dir: object) -> None:
-    """Raise ``FailedPrecondition`` if the directory is a hot backup.
+    """Raise ``FailedPrecondition`` if the directory is a backup.
 
     A backup is older than its node. If it were started in the node's place, it would contradict the
     votes and acknowledgements that the node has sent since.

@@ -1,4 +1,5 @@
-"""Gives a repeated call the requests and the answers of its first execution.
+"""Makes calls idempotent: a repeated call sends the same requests as its first execution, and gets
+the same answers.
 
 When the node behind a control socket dies, a client cannot know whether its call took effect, and
 repeats it on the next node. The leader applies each request id once, and answers a known id from

@@ -79,7 +79,7 @@ class DriverRequest:
     """The host name of that node."""
 
 
-_NOTHING = TaskSpec()
+_EMPTY_SPEC = TaskSpec()
 
 DriverFunction: TypeAlias = Callable[[DriverRequest], bytes | str | Awaitable[bytes | str]]
 """A driver of secrets or configs. It returns the payload. A coroutine runs in the application's
@@ -126,13 +126,13 @@ class SecretDrivers:
     async def fetch(self, source: FileSource) -> Plain:
         """Return the payload for a task of the leader's own node, which gets no message."""
         assert isinstance(source.payload, Driven)
-        asked = await self._resolve_dependency(
+        resolved = await self._resolve_dependency(
             Dependency(source.kind, source.id, source.name, source.payload)
         )
-        if asked.error:
-            raise TaskRejected(asked.error)
-        assert isinstance(asked.payload, Plain)
-        return asked.payload
+        if resolved.error:
+            raise TaskRejected(resolved.error)
+        assert isinstance(resolved.payload, Plain)
+        return resolved.payload
 
     async def _deliver(self, addr: str) -> None:
         queue = self._waiting[addr]
@@ -153,13 +153,13 @@ class SecretDrivers:
     async def _with_driver_payloads(self, message: Assignments) -> Assignments:
         filled: dict[int, Dependency] = {}
 
-        async def fill(place: int, dependency: Dependency) -> None:
-            filled[place] = await self._resolve_dependency(dependency)
+        async def fill(index: int, dependency: Dependency) -> None:
+            filled[index] = await self._resolve_dependency(dependency)
 
         async with trio.open_nursery() as nursery:
-            for place, dependency in enumerate(message.dependencies):
-                nursery.start_soon(fill, place, dependency)
-        dependencies = tuple(filled[place] for place in sorted(filled))
+            for index, dependency in enumerate(message.dependencies):
+                nursery.start_soon(fill, index, dependency)
+        dependencies = tuple(filled[index] for index in sorted(filled))
         return attrs.evolve(message, dependencies=dependencies)
 
     async def _resolve_dependency(self, dependency: Dependency) -> Dependency:
@@ -185,8 +185,8 @@ class SecretDrivers:
         self.check(driven.driver.name)
         function = self._functions[driven.driver.name]
         request = _request(self._store(), dependency, driven)
-        answer = await call_user(function, request, may_block=True)
-        data = answer.encode() if isinstance(answer, str) else bytes(memoryview(answer))
+        result = await call_user(function, request, may_block=True)
+        data = result.encode() if isinstance(result, str) else bytes(memoryview(result))
         check_payload_size("secret" if dependency.kind == "secret" else "config", len(data))
         return data
 
@@ -198,7 +198,7 @@ def _needs_driver(message: Any) -> bool:
 
 
 def _request(store: Reader, dependency: Dependency, driven: Driven) -> DriverRequest:
-    task = store.task(driven.task_id) or Task(driven.task_id, "", _NOTHING)
+    task = store.task(driven.task_id) or Task(driven.task_id, "", _EMPTY_SPEC)
     node = store.node(task.node_id)
     container = task.spec.container
     return DriverRequest(

@@ -38,12 +38,12 @@ class SelfCheck:
         lasting = [
             problem for problem, since in self._since.items() if now - since >= REPORT_AFTER_S
         ]
-        problems = {
+        faults = {
             OUTAGE_LABEL: self._executor.outage if self._executor is not None else "",
             PROBLEM_LABEL: "; ".join(sorted(lasting)),
         }
         return {
-            name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in problems.items() if text
+            name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in faults.items() if text
         }
 
     def _problems(self) -> Iterator[str]:

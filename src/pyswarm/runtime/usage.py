@@ -1,4 +1,4 @@
-"""Collects the resource usage of tasks (CPU, memory) from their nodes on a manager.
+"""Lets a manager collect the resource usage (CPU, memory) of tasks from their nodes.
 
 A manager asks each node once for all tasks that it is interested in. A node that does not answer in
 time is left out, until the next request. Only runtimes exchange these messages.
@@ -100,9 +100,9 @@ class UsageBroker(Broker):
         usages = []
         for task_id in ids:
             with suppress(SwarmError):  # it has ended
-                used = await self._node.bridge.executor.stats(task_id)
-                part = (used.cpu_seconds, used.memory_bytes, used.processes)
-                usages.append(TaskUsage(task_id, *part))
+                stats = await self._node.bridge.executor.stats(task_id)
+                figures = (stats.cpu_seconds, stats.memory_bytes, stats.processes)
+                usages.append(TaskUsage(task_id, *figures))
         return tuple(usages)
 
     def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:

@@ -3,8 +3,8 @@
 Read in this order: ``wire`` (messages as bytes, and their permitted senders), ``frames`` (bytes on
 a connection), ``credentials``, ``exchange`` (messages about certificates), ``connection``,
 ``endpoint`` (links to peers), ``network``; then ``joining`` and ``renewer`` (requests for
-certificates), ``registrar`` (their answers), and ``external`` (certificates signed outside of the
-swarm).
+certificates), ``registrar`` (which answers those requests), and ``external`` (certificates signed
+outside of the swarm).
 """
 
 from __future__ import annotations

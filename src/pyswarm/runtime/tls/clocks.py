@@ -1,4 +1,4 @@
-"""Compares the clocks of a joining node and the manager that it asks.
+"""Compares the clocks of a joining node and the manager that it contacts.
 
 Certificates have a period of validity, which each side checks by its own clock. The period begins
 an hour early, so a difference of up to an hour is harmless. TLS would only report a failed
@@ -15,7 +15,7 @@ from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.errors import FailedPrecondition
 
 TOLERANCE_S = 60.0  # a smaller difference of the clocks is not reported as the cause
-DAYS_FROM_HOURS = 48
+DAYS_FROM_HOURS = 48  # a difference of at least this many hours is shown in days
 
 
 class ClockRefused(FailedPrecondition):

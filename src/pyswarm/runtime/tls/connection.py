@@ -69,7 +69,7 @@ class PeerConnection:
         self._has_work = trio.Event()
         self._bursts = BurstHint()
         self._is_writing = False
-        self._is_idle = False  # the writer sleeps, and everything before has been sent
+        self._is_idle = False  # the writer sleeps, and all earlier messages have been sent
         self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
         self._scope = trio.CancelScope()
         self._early_messages: list[bytes] = []
@@ -132,10 +132,10 @@ class PeerConnection:
         is an ordinary message that is not part of a burst, such as a forwarded request. Other
         messages wait for the writer, which sends several with one system call.
         """
-        is_prompt = lane <= _URGENT or (
+        is_urgent = lane <= _URGENT or (
             lane is _COMMON and self._bursts.is_alone(trio.current_time())
         )
-        if self._is_idle and is_prompt and len(data) <= FRAGMENT_BYTES_MAX:
+        if self._is_idle and is_urgent and len(data) <= FRAGMENT_BYTES_MAX:
             self.last_sent_at = trio.current_time()
             if not self.channel.send(whole_fragment(lane, data)):
                 self.wake()

@@ -1,9 +1,9 @@
 """A node's key and certificate, the root it trusts, and the TLS contexts made from them.
 
-On disk they are files: see ``keyfiles``. In memory and in backups they are one record of the node's
-small state, so that key and certificate always match. That state is encrypted with the directory's
-data keys, which the unlock key wraps while autolock is on: the key is never in clear while the
-swarm is locked.
+On disk they are files: see ``keyfiles``. In memory and in backups they are a single record in the
+node's state, so that key and certificate always match. That state is encrypted with the directory's
+data keys, which the unlock key wraps while autolock is on: the key is never stored in plain text
+while the swarm is locked.
 """
 
 from __future__ import annotations
@@ -121,8 +121,9 @@ class Credentials:
         these roots.
 
         Any role is accepted: a node may stop between a change of its role and its next certificate.
-        So are any dates: an expired certificate is replaced, and the clock may be wrong. Only an
-        expired root raises ``FailedPrecondition``, because it can sign no replacement.
+        The validity period is ignored too: an expired certificate is replaced, and the clock may be
+        wrong. Only an expired root raises ``FailedPrecondition``, because it can sign no
+        replacement.
         """
         certificate = self.certificate
         actual = certificate.identity
@@ -176,9 +177,8 @@ class Credentials:
         context = _context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         context.num_tickets = 0  # no session resumption: every peer presents its certificate
-        context.set_alpn_protocols(
-            [TRAFFIC_ALPN, CONTROL_PROTOCOL]
-        )  # without ALPN, a peer sends messages
+        # A connection without an ALPN protocol carries ordinary messages between nodes.
+        context.set_alpn_protocols([TRAFFIC_ALPN, CONTROL_PROTOCOL])
         return self._load_into(context)
 
     def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:

@@ -2,10 +2,11 @@
 
 A :class:`PeerLink` leads to one peer. Its key is the peer's node id, or the given address while the
 id is unknown. It sends on at most one connection, opened by either side: if both sides open one at
-once, that of the smaller node id stays. A link connects when it has a message to send. After a
-failure it waits a random part of a back-off that grows to 2 s, and refuses messages meanwhile.
+once, the one opened by the smaller node id is kept. A link connects when it has a message to send.
+After a failure it waits a random part of a back-off that grows to 2 s, and refuses messages
+meanwhile.
 
-**Only the certificate identifies a peer**, never a message. A message for a node id leaves only on
+**Only the certificate identifies a peer**, never a message. A message for a node id is sent only on
 a connection whose certificate names that node, whatever address the peer claims. Callers without a
 certificate have no address: they get answers on their own connection.
 """
@@ -61,15 +62,14 @@ HANDSHAKES_MAX = 64
 """The limit of concurrent incoming handshakes. Beyond it the oldest is dropped, since normal
 handshakes are short."""
 
-ANONYMOUS_PEERS_MAX = (
-    64  # concurrent callers without a certificate; beyond that the oldest is dropped
-)
+ANONYMOUS_PEERS_MAX = 64
+"""The limit of concurrent callers without a certificate. Beyond it the oldest is dropped."""
 
 MEMBERS_MAX = 4096
 """The limit of connections to members: twice what a thousand agents and their managers need."""
 
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
-ANONYMOUS = "stranger:"
+ANONYMOUS = "stranger:"  # the prefix of the placeholder addresses of callers without a certificate
 
 CONNECT_ERRORS = (*CONNECTION_ERRORS, PeerRefused, InvalidArgument, ValueError)
 """The errors of a failed connection attempt. ``ValueError`` is among them because a peer may claim
@@ -309,8 +309,8 @@ class TlsEndpoint:
     def _dial_failed(self, link: PeerLink, problem: BaseException) -> None:
         link.dialing = False
         link.failures += 1
-        longest = backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, link.failures)
-        link.retry_at = trio.current_time() + longest * (0.5 + self._rng.random() / 2)
+        max_delay = backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, link.failures)
+        link.retry_at = trio.current_time() + max_delay * (0.5 + self._rng.random() / 2)
         if link.connection is None:
             link.queue = SendQueue()
             self._on_broken(describe_failure(link.addr, problem))
@@ -362,40 +362,41 @@ class TlsEndpoint:
         """Assign a connection to the link of the node in its certificate, and return that link."""
         assert connection.identity is not None
         node_id = connection.identity.node_id
-        known = self._by_node.get(node_id)
-        if known is None:
-            known = self._by_node[node_id] = link or PeerLink(node_id, connection.hello.addr)
+        node_link = self._by_node.get(node_id)
+        if node_link is None:
+            node_link = self._by_node[node_id] = link or PeerLink(node_id, connection.hello.addr)
         if link is not None:
             self._by_addr.update(
-                {key: known for key, other in self._by_addr.items() if other is link}
+                {key: node_link for key, other in self._by_addr.items() if other is link}
             )
-            if link is not known:
+            if link is not node_link:
                 for lane, data in link.queue.take_unsent():
-                    known.queue.put(lane, data)
-        known.node_id = node_id
-        known.failures = 0
-        previous = known.connection
+                    node_link.queue.put(lane, data)
+        node_link.node_id = node_id
+        node_link.failures = 0
+        previous = node_link.connection
         if previous is not None and not self._replaces(connection, previous):
-            for lane, data in known.queue.take_unsent():
+            for lane, data in node_link.queue.take_unsent():
                 previous.put_bytes(lane, data)
             connection.retire()
-            return known
-        for queue in (previous.queue, known.queue) if previous is not None else (known.queue,):
+            return node_link
+        queues = (node_link.queue,) if previous is None else (previous.queue, node_link.queue)
+        for queue in queues:
             for lane, data in queue.take_unsent():
                 connection.queue.put(lane, data)
         connection.addr = connection.addr or connection.hello.addr
-        known.connection = connection
-        known.queue = SendQueue()
+        node_link.connection = connection
+        node_link.queue = SendQueue()
         connection.wake()
         if previous is not None:
             previous.retire()
-        return known
+        return node_link
 
     def _replaces(self, connection: PeerConnection, previous: PeerConnection) -> bool:
         """Return whether a connection replaces the current one.
 
-        If both sides opened one at once, that of the smaller node id stays. If the same side opened
-        both, the newer one stays.
+        If both sides opened one at once, the one opened by the smaller node id is kept. If the same
+        side opened both, the newer one is kept.
         """
         assert connection.identity is not None
         if connection.dialed is previous.dialed or previous.retired:
@@ -427,7 +428,7 @@ class TlsEndpoint:
             await trio.serve_listeners(self._accept, [listener], handler_nursery=nursery)
 
     async def _accept(self, tcp: trio.SocketStream) -> None:
-        """Serve an incoming connection, of a member, a client or a node that wants to join."""
+        """Serve an incoming connection from a member, a client or a joining node."""
         _set_socket_options(tcp)
         try:
             connection = PeerConnection(Channel(tcp, self._server, server=True), dialed=False)
@@ -573,10 +574,12 @@ class TlsEndpoint:
 def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
     """Describe a failed connection, with its underlying cause, for an error message."""
     cause = cause_of(problem)
-    tls = isinstance(cause, ssl.SSLError)
-    is_trust_error = tls and any(marker in str(cause).upper() for marker in TRUST_ERROR_MARKERS)
+    is_tls_error = isinstance(cause, ssl.SSLError)
+    is_trust_error = is_tls_error and any(
+        marker in str(cause).upper() for marker in TRUST_ERROR_MARKERS
+    )
     reason = (cause.strerror if isinstance(cause, OSError) else "") or str(cause)
-    if tls:
+    if is_tls_error:
         reason = f"TLS: {reason}"
     elif isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:
         reason = os.strerror(cause.errno)  # without the address, which is reported separately

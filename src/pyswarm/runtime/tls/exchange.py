@@ -45,7 +45,7 @@ class RootRequest:
     """Asks for the swarm's root certificate, and also for the manager's time if ``with_time`` is
     set.
 
-    Older managers do not know that field, and older joining nodes do not know its answer.
+    Older managers do not know that field, and older joining nodes do not know ``RootResponse.at``.
     """
 
     with_time: bool = False
@@ -82,7 +82,8 @@ class ExpiredCertificateRequest:
 @value
 @attrs.frozen(weakref_slot=False)
 class CertificateResponse:
-    """The next certificate, for the node's current role, or an error, with the swarm's roots."""
+    """The next certificate for the node's current role, with the swarm's roots, or an error.
+    ``coming`` is the next root during a rotation."""
 
     number: int
     chain: bytes = b""

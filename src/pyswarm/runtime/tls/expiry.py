@@ -1,4 +1,4 @@
-"""Replaces a certificate that has expired, so that no peer accepts it in a TLS handshake.
+"""Replaces an expired certificate, which no peer accepts in a TLS handshake.
 
 A manager has the swarm's authority in its store, so it signs its own certificate and needs no
 quorum. Any other node connects to a manager without a certificate, as a joining node does. It sends
@@ -34,7 +34,7 @@ _PURPOSE = b"pyswarm: replace an expired certificate\0"  # no other use of the k
 
 
 class NotAMember(Exception):
-    """The manager ``peer`` at ``addr`` says that this node is not in its swarm."""
+    """The manager ``peer`` at ``addr`` reports that this node is not in its swarm."""
 
     def __init__(self, peer: Identity, addr: str, refusal: SwarmError) -> None:
         super().__init__(refusal.message)
@@ -53,9 +53,9 @@ def replay_log(log: RecoveredLog) -> Store:
     takes effect is cross-signed by the one that peers trust.
     """
     store = restore(log.snapshot.chunks) if log.snapshot else Store()
-    first = log.snapshot.index if log.snapshot else 0
+    snapshot_index = log.snapshot.index if log.snapshot else 0
     for entry in log.entries:
-        if entry.kind is EntryKind.NORMAL and entry.index > first:
+        if entry.kind is EntryKind.NORMAL and entry.index > snapshot_index:
             store.apply(entry.index, entry.data)
     return store
 
@@ -84,31 +84,31 @@ async def renew_from_managers(current: Credentials, addrs: Iterable[str]) -> Cre
 
     Raises ``NotAMember``, or the last manager's ``SwarmError``.
     """
-    last: SwarmError = Unavailable("no manager is known")
+    last_error: SwarmError = Unavailable("no manager is known")
     for addr in addrs:
         try:
             return await _renew_from_manager(current, addr)
         except SwarmError as problem:
-            last = problem
-    raise last
+            last_error = problem
+    raise last_error
 
 
 async def _renew_from_manager(current: Credentials, addr: str) -> Credentials:
-    own, (key, csr) = current.identity, new_key_and_csr()
+    identity, (key, csr) = current.identity, new_key_and_csr()
     proof = sign_bytes(current.key_pem, _PURPOSE + csr)
     async with connect_to_manager(
         addr, joining_context(current.root_pem + current.coming_pem)
     ) as manager:
         peer = manager.connection.identity
-        if peer is None or not peer.is_manager or peer.swarm_id != own.swarm_id:
+        if peer is None or not peer.is_manager or peer.swarm_id != identity.swarm_id:
             raise Unavailable(f"the node at {addr} is not a manager of this swarm")
         request = ExpiredCertificateRequest(current.chain_pem, csr, proof)
-        given = await manager.ask(request, CertificateResponse)
-    if (refusal := unpack_error(given.error)) is not None:
+        response = await manager.ask(request, CertificateResponse)
+    if (refusal := unpack_error(response.error)) is not None:
         is_final = isinstance(refusal, NotFound | PermissionDenied)
         raise NotAMember(peer, addr, refusal) if is_final else refusal
-    renewed = Credentials(key, given.chain, given.root, given.coming, given.as_of)
-    check_issued(renewed, own.node_id, own.swarm_id)
+    renewed = Credentials(key, response.chain, response.root, response.coming, response.as_of)
+    check_issued(renewed, identity.node_id, identity.swarm_id)
     return renewed
 
 

@@ -89,11 +89,11 @@ async def request_certificate(
     expiry_s: float,
 ) -> bytes:
     """Return a certificate from the external CA after checking it. Raises ``ExternalCAFailed``."""
-    wanted = SigningRequest(csr, identity, tuple(names_of(identity)), expiry_s)
+    request = SigningRequest(csr, identity, tuple(names_of(identity)), expiry_s)
     chain = b""
     try:
         with trio.fail_after(SIGN_TIMEOUT_S):
-            chain = await call_user(external, wanted, may_block=True)
+            chain = await call_user(external, request, may_block=True)
         return root.accept(chain, csr, identity, now)
     except trio.TooSlowError:
         raise ExternalCAFailed(

@@ -65,7 +65,7 @@ async def ask_peer(
 ) -> PeerState | NoAnswer:
     """Return the state of the replica at ``addr``. ``node_id`` is the caller's, if it has one.
 
-    Raises the replica's refusal of an ``admission``.
+    ``admission`` also asks the replica to promote the caller. If it refuses, its error is raised.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
     question = {"admission": admission and attrs.asdict(admission), "node_id": node_id}
@@ -92,7 +92,8 @@ async def ask_peer(
 
 
 class Responder:
-    """Answers :func:`ask_peer` with ``state(node_id)``, after it has carried out an admission."""
+    """Answers :func:`ask_peer` with ``state(node_id)``, after passing any promotion request to
+    ``admit``."""
 
     def __init__(
         self,
@@ -130,12 +131,12 @@ class Responder:
         self, connection: PeerConnection, question: bytes, key: bytes, binding: bytes
     ) -> None:
         try:
-            asked, is_promoted = json.loads(question), False
-            if (admission := asked.get("admission")) is not None:
+            request, is_promoted = json.loads(question), False
+            if (admission := request.get("admission")) is not None:
                 if self._admit is None:
                     raise Unavailable("this replica is not a manager")
                 is_promoted = await self._admit(_load(PromotionRequest, admission))
-            state = self._state(asked.get("node_id", ""))
+            state = self._state(request.get("node_id", ""))
             fields = attrs.asdict(attrs.evolve(state, is_promoted=is_promoted))
         except SwarmError as error:
             fields = {"error": encode_error(error)}

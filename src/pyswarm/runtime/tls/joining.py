@@ -1,4 +1,4 @@
-"""The joining node's side: checks the swarm's root certificate, then requests its own.
+"""The joining node's side: checks the swarm's root certificate, then requests a node certificate.
 
 The node sends no secret before it knows the root: it first asks for the root certificate, and
 compares it with the digest in the token. It sends the token only to a *manager* of that swarm,
@@ -35,7 +35,7 @@ from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 T = TypeVar("T")
 
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
-# how long joining continues without a leader before it fails: Docker's own limit
+# How long joining continues without a leader before it fails: Docker's own limit.
 NO_LEADER_S = 10.0
 # The timeout of one manager, which may have to wait for the election of a leader.
 RESPONSE_TIMEOUT_S = 8.0
@@ -51,7 +51,8 @@ class ManagerConnection:
         self._answers = answers
 
     async def ask(self, question: Any, cls: type[T], within_s: float = RESPONSE_TIMEOUT_S) -> T:
-        """Return the answer of this class. Raises ``Unavailable`` if none arrives."""
+        """Send ``question``, and return the first answer of type ``cls``. Raises ``Unavailable`` if
+        none arrives."""
         self.connection.put(question)
         with trio.move_on_after(within_s):
             async for answer in self._answers:
@@ -75,7 +76,7 @@ async def connect_to_manager(
     address = split(remote)
     send, receive = trio.open_memory_channel[Any](8)
 
-    def take(_: PeerConnection, data: bytes) -> None:
+    def on_message(_: PeerConnection, data: bytes) -> None:
         message = wire.decode(data, wire.ANONYMOUS_BYTES_MAX)[1]
         try:
             send.send_nowait(message)
@@ -103,7 +104,7 @@ async def connect_to_manager(
 
     async def run() -> None:
         async with send:
-            await connection.run(take, time.time)
+            await connection.run(on_message, time.time)
 
     refusal: SwarmError | None = None
     async with trio.open_nursery() as nursery:
@@ -163,14 +164,14 @@ async def join(
             ):
                 for remote in remotes:
                     try:
-                        return await _ask_one(remote, context, request, key_pem)
+                        return await _join_through(remote, context, request, key_pem)
                     except Unavailable as problem:
                         last_error = problem
                 await trio.sleep(PAUSE_S)
         raise last_error
 
 
-async def _ask_one(
+async def _join_through(
     remote: str, context: ssl.SSLContext, request: JoinRequest, key_pem: bytes
 ) -> tuple[JoinReply, Credentials]:
     async with connect_to_manager(remote, context) as manager:

@@ -49,7 +49,7 @@ ROOT, COMING, AS_OF = "swarm-root-ca.crt", "swarm-coming-ca.crt", "roots-as-of"
 CERTIFICATE, NEXT_CERTIFICATE = "swarm-node.crt", ".swarm-node.crt"
 KEY, NEXT_KEY = "swarm-node.key", ".swarm-node.key"
 PUBLIC_MODE = 0o644
-WHAT = "the node's certificate"
+WHAT = "the node's certificate"  # the subject of disk errors
 WAS_UNENCRYPTED = "laid-open: yes"
 """The header of a key that was stored unencrypted before it was encrypted. Such a key must be
 replaced."""
@@ -60,7 +60,7 @@ class CertificateStore(Protocol):
 
     @property
     def was_unencrypted(self) -> bool:
-        """Whether the key, now encrypted, was once on the disk in clear."""
+        """Whether the key, now encrypted, was once on the disk in plain text."""
         ...
 
     def load(self) -> Credentials | None:
@@ -95,7 +95,7 @@ def certificate_store(directory: StateDirectory) -> CertificateStore:
 
 
 class CertificateRecord:
-    """Stores credentials in the small state of a directory that has no files."""
+    """Stores credentials as a state record, for a directory that has no files."""
 
     was_unencrypted = False
 
@@ -243,22 +243,22 @@ class CertificateFiles:
         """Encrypt the key with the unlock key of the data keys. Raises ``DiskFull`` and
         ``WriteFailed``."""
         async with self._lock:
-            before = self._ring.kek
-            if not self._key_pem or kek == before:
+            previous_kek = self._ring.kek
+            if not self._key_pem or kek == previous_kek:
                 return await rewrap()
-            is_first = before is None
-            await trio.to_thread.run_sync(partial(self._write_next_key, kek, is_first))
+            was_unencrypted = previous_kek is None
+            await trio.to_thread.run_sync(partial(self._write_next_key, kek, was_unencrypted))
             try:
                 return await rewrap()
             finally:
                 is_rewrapped = self._ring.kek == kek
-                self.was_unencrypted |= is_rewrapped and is_first
+                self.was_unencrypted |= is_rewrapped and was_unencrypted
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._finish_key_change, is_rewrapped)
 
-    def _write_next_key(self, kek: UnlockKey | None, is_first: bool) -> None:
+    def _write_next_key(self, kek: UnlockKey | None, was_unencrypted: bool) -> None:
         with disk_errors(WHAT):
-            self._write_key(self._key_pem, kek, NEXT_KEY, was_unencrypted=is_first)
+            self._write_key(self._key_pem, kek, NEXT_KEY, was_unencrypted=was_unencrypted)
 
     def _finish_key_change(self, is_rewrapped: bool) -> None:
         with disk_errors(WHAT):
@@ -272,10 +272,10 @@ class CertificateFiles:
     ) -> None:
         text = key
         if kek is not None:
-            head = f"kek-version: {self._ring.kek_version}\n"
+            header = f"kek-version: {self._ring.kek_version}\n"
             if was_unencrypted or self.was_unencrypted:
-                head += f"{WAS_UNENCRYPTED}\n"
-            text = head.encode() + lock_key(key, kek.text.encode())
+                header += f"{WAS_UNENCRYPTED}\n"
+            text = header.encode() + lock_key(key, kek.text.encode())
         replace_file(self._files, self.path / name, text)
 
     def _write(self, name: str, text: bytes) -> None:

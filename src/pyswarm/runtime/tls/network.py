@@ -41,7 +41,7 @@ class TlsNetwork:
     def attach(
         self, addr: str | None, identity: Callable[[], Identity | None], receive: Receive
     ) -> TlsEndpoint:
-        """Raise an error: a node needs a certificate, see :meth:`for_node`."""
+        """Always raise an error, because a node needs a certificate first. Use :meth:`for_node`."""
         raise FailedPrecondition("a node needs a certificate to be in this network")
 
     def for_node(

@@ -64,7 +64,7 @@ class Registrar:
         self._revoked: tuple[Any, frozenset[str]] = ((), frozenset())
         node.message_handlers[JoinRequest] = self._on_join_request
         node.message_completers[JoinReply] = self._complete
-        node.message_handlers[CertificateRequest] = self._on_message
+        node.message_handlers[CertificateRequest] = self._on_renewal_request
         node.message_handlers[ExpiredCertificateRequest] = self._on_expired_request
         endpoint.is_revoked = self.is_revoked
         endpoint.present_root = self.present_root
@@ -73,14 +73,14 @@ class Registrar:
         """Return whether the node was removed. A manager knows this from its log, a worker from the
         leader."""
         manager = self._node.machine.manager
-        listed: tuple[Any, ...] = self._node.machine.agent.trust.removed
+        revocations: tuple[Any, ...] = self._node.machine.agent.trust.removed
         if manager is not None and manager.store.has_swarm:
-            listed = manager.store.swarm.revoked
-        if listed is not self._revoked[0]:
+            revocations = manager.store.swarm.revoked
+        if revocations is not self._revoked[0]:
             ids = frozenset(
-                revoked if isinstance(revoked, str) else revoked.node_id for revoked in listed
+                revoked if isinstance(revoked, str) else revoked.node_id for revoked in revocations
             )
-            self._revoked = (listed, ids)
+            self._revoked = (revocations, ids)
         return node_id in self._revoked[1]
 
     def present_root(self) -> bytes:
@@ -106,6 +106,7 @@ class Registrar:
         self._node.driver.post(FromPeer(None, addr, request))
 
     def _complete(self, addr: str, reply: JoinReply) -> None:
+        """Send the machine's reply to a join, with a certificate if the join succeeded."""
         request = self._joining.pop(reply.request_id, None)
         if request is None or reply.error is not None:
             self._endpoint.send(addr, reply, "")
@@ -135,7 +136,7 @@ class Registrar:
             or self._nursery.cancel_scope.cancel_called
         )
 
-    def _on_message(
+    def _on_renewal_request(
         self, identity: Identity | None, addr: str, request: CertificateRequest
     ) -> None:
         assert identity is not None, "the endpoint accepts this request only from members"
@@ -222,8 +223,8 @@ class Registrar:
         node = store.node(node_id)
         if node is None:
             raise NotFound(f"node {node_id} not found when attempting to renew certificate")
-        named = Identity(node_id, role_for(node), store.swarm.id)
-        chain = await self._sign(store.swarm, wanted.csr, named)
+        identity = Identity(node_id, role_for(node), store.swarm.id)
+        chain = await self._sign(store.swarm, wanted.csr, identity)
         root, coming = store.swarm.root_ca.trusted
         return CertificateResponse(wanted.number, chain, root, coming=coming, as_of=store.as_of)
 

@@ -74,8 +74,8 @@ class Renewer:
     def _parse_certificate(self, credentials: Credentials) -> None:
         """Parse the certificate once, for the frequent checks."""
         self._tls, self._certificate = credentials.tls, credentials.certificate
-        request = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
-        self._is_outdated = credentials.issuer != request
+        expected_issuer = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
+        self._is_outdated = credentials.issuer != expected_issuer
 
     async def _adopt(self, credentials: Credentials) -> None:
         await self._store.save(credentials)
@@ -146,7 +146,8 @@ class Renewer:
         self._schedule_renewal()
 
     def _must_renew_early(self) -> bool:
-        """Return whether the certificate must be renewed early."""
+        """Return whether the certificate must be renewed now, because its role or issuer is
+        outdated, or because its key was once stored unencrypted."""
         node = own_node(self._node.machine)
         if node is None:
             return False
@@ -157,7 +158,7 @@ class Renewer:
         )
 
     async def follow_trust(self) -> None:
-        """Trust the roots that the leader names, and report this node's certificate to it."""
+        """Trust the roots that the leader announces, and report this node's certificate to it."""
         agent, credentials = self._node.machine.agent, self._endpoint.credentials
         trust = credentials.trust.newer(agent.trust)
         if trust.root and (trust.root, trust.coming) != (
@@ -166,14 +167,14 @@ class Renewer:
         ):
             await self._adopt(credentials.trusting(trust))
         if agent.description.tls != self._tls:
-            described = attrs.evolve(agent.description, tls=self._tls)
-            self._node.driver.post(FromExecutor(DescriptionChanged(described)))
+            description = attrs.evolve(agent.description, tls=self._tls)
+            self._node.driver.post(FromExecutor(DescriptionChanged(description)))
 
     async def renew(self) -> None:
         """Renew key and certificate. Raises a ``SwarmError``, and then keeps the old pair."""
         key, csr = new_key_and_csr()
         current = self._endpoint.credentials
-        if self._node.machine.manager is not None and self._signs_itself():
+        if self._node.machine.manager is not None and self._may_sign_own_certificate():
             store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
             request = CertificateRequest(self._number, csr)
             response = await self._registrar.issue_for_member(
@@ -192,16 +193,16 @@ class Renewer:
         await self._adopt(credentials)
         self._schedule_renewal()
 
-    def _signs_itself(self) -> bool:
+    def _may_sign_own_certificate(self) -> bool:
         """Return whether this manager may sign its own certificate, which requires that its current
         certificate has the manager role."""
         return self._endpoint.identity.is_manager
 
     async def _request_certificate(self, csr: bytes) -> CertificateResponse:
         last_error: SwarmError = Unavailable("no manager is known")
-        own = self._node.machine.node_id
+        own_id = self._node.machine.node_id
         for manager in self._node.machine.managers:
-            if manager.node_id == own:
+            if manager.node_id == own_id:
                 continue
             self._number += 1
             self._answers, answers = trio.open_memory_channel[CertificateResponse](1)
@@ -223,13 +224,13 @@ def refusal_logger(
 ) -> Callable[[str, dict[str, Any]], None]:
     """Return a function that logs rejected messages. A malformed message from a member is logged as
     a warning, once for each new error. All others are logged at debug level."""
-    known: dict[str, str] = {}
+    last_errors: dict[str, str] = {}
 
     def refused(reason: str, fields: dict[str, Any]) -> None:
         node, error = fields.get("node", ""), fields.get("error", "")
-        is_new_error = reason == "garbage" and bool(node) and known.get(node) != error
+        is_new_error = reason == "garbage" and bool(node) and last_errors.get(node) != error
         if is_new_error:
-            known[node] = error
+            last_errors[node] = error
         observe(
             "peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields}
         )

@@ -40,15 +40,15 @@ MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 a hundred secrets and configs of maximum size."""
 assert MESSAGE_BYTES_MAX > raft_wire.MESSAGE_BYTES_MAX
 
-NEWER = "the sender may run a newer version of pyswarm"
+NEWER = "the sender may run a newer version of pyswarm"  # the hint for unknown messages
 
 ANONYMOUS_BYTES_MAX = 64 * 1024
-"""The largest message of a peer without a certificate: it has a token, a request and a description
-of the node."""
+"""The largest message of a peer without a certificate: it holds a token, a signing request and a
+description of the node."""
 
 
 class Sender(IntEnum):
-    """The peers that may send a message; each value includes the lower ones."""
+    """The minimum role that a peer needs to send a message."""
 
     ANYONE = 0
     MEMBER = 1
@@ -104,8 +104,8 @@ def register(
     assert number not in _by_number and cls not in _by_class, (
         f"{cls.__name__} is already registered"
     )
-    choose = lane if callable(lane) else _constant_lane(lane)
-    kind = Kind(number, cls, sender, choose, encode, decode or checked_decoder(cls))
+    choose_lane = lane if callable(lane) else _constant_lane(lane)
+    kind = Kind(number, cls, sender, choose_lane, encode, decode or checked_decoder(cls))
     _by_number[number] = kind
     _by_class[cls] = kind
 
@@ -145,12 +145,12 @@ def open_envelope(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> tuple[Kind, An
     if len(data) > limit:
         raise InvalidArgument(f"a message of {len(data)} bytes is over {limit}")
     try:
-        form = msgpack.unpackb(data, use_list=False, strict_map_key=False)
+        envelope = msgpack.unpackb(data, use_list=False, strict_map_key=False)
     except Exception:
         raise InvalidArgument("a message is not readable") from None
-    if type(form) is not tuple or len(form) != 3:
+    if type(envelope) is not tuple or len(envelope) != 3:
         raise InvalidArgument("a message is malformed")
-    version, number, content = form
+    version, number, content = envelope
     if version != WIRE_VERSION:
         raise InvalidArgument(f"a message of version {version!r} is not understood", hint=NEWER)
     kind = _by_number.get(number) if type(number) is int else None
@@ -210,19 +210,19 @@ def unpack_error(data: bytes) -> SwarmError | None:
     """Return the error that :func:`pack_error` encoded, or None."""
     if not data:
         return None
-    form = msgpack.unpackb(check_plain(data, bytes))
-    check_plain(form, dict)
-    check_plain(form.get("details"), dict)
-    return decode_error(form)
+    fields = msgpack.unpackb(check_plain(data, bytes))
+    check_plain(fields, dict)
+    check_plain(fields.get("details"), dict)
+    return decode_error(fields)
 
 
-_OBJECT_OF = {cls.__name__: cls for cls in OBJECTS.values()}
+_OBJECT_CLASSES = {cls.__name__: cls for cls in OBJECTS.values()}
 
 
 def _encode_reply(reply: ForwardReply) -> Any:
     value, error = reply.value, reply.error
     answer: Any = None
-    if type(value).__name__ in _OBJECT_OF:
+    if type(value).__name__ in _OBJECT_CLASSES:
         answer = (type(value).__name__, wire.encode(value))
     elif value is None or isinstance(value, (str, int, float, bool, bytes)):
         answer = value
@@ -235,7 +235,7 @@ def _decode_reply(content: Any) -> ForwardReply:
     number, answer, error = content
     if type(answer) is tuple:
         name, data = answer
-        answer = wire.decode(_OBJECT_OF[name], data)
+        answer = wire.decode(_OBJECT_CLASSES[name], data)
     elif answer is not None:
         check_plain(answer, str, int, float, bool, bytes)
     return ForwardReply(check_plain(number, int), answer, unpack_error(error))
