@@ -1,8 +1,8 @@
 """Internal: a node as a sans-IO state machine. It makes all decisions of a swarm member, without
 clocks or sockets.
 
-Read ``machine`` (the wiring), then ``manager`` (a member of the Raft group), ``leadership`` (what
-only the leader has), ``turn`` (how the leader decides) and ``control`` (what each request does).
+Read ``machine`` (the wiring), then ``manager`` (a member of the Raft group), ``leadership`` (the
+leader's own state), ``turn`` (how the leader decides) and ``control`` (what each request does).
 ``inputs``, ``effects``, ``messages`` and ``config`` are the values that go in and out.
 """
 

@@ -1,8 +1,8 @@
 """Admission: the application's functions that validate or change service specs.
 
 They run inside the turn, in the handlers that every entry point shares. A function therefore sees
-all earlier requests, even those of the same turn, and two callers cannot both take the last of a
-quota. A function that fails refuses its request and affects nothing else.
+all earlier requests, even those of the same turn, and two callers cannot both use up the remainder
+of a quota. A function that fails refuses its request and affects nothing else.
 """
 
 from __future__ import annotations
@@ -96,7 +96,8 @@ def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFu
 
 @attrs.frozen
 class Admission:
-    """The admission functions of one manager, and the caller if there is no request."""
+    """The admission functions of one manager. ``caller`` overrides the transaction's caller, for
+    changes that do not come from a request."""
 
     functions: tuple[AdmissionFunction, ...] = ()
     caller: Caller | None = None
@@ -107,7 +108,7 @@ class Admission:
     ) -> ServiceSpec:
         """Pass ``spec`` through the functions in order, and return the result."""
         if tx.has_swarm and tx.swarm.plugins:
-            self._check_complete(tx)
+            self._check_none_missing(tx)
         if not self.functions:
             return spec
         caller = self.caller or tx.caller or Caller()
@@ -116,9 +117,9 @@ class Admission:
             spec = _call(function, spec, request)
         return spec
 
-    def _check_complete(self, view: Reader) -> None:
-        own = [ADMISSION + plugin_name(function) for function in self.functions]
-        if missing := missing_plugins(view, own, ADMISSION):
+    def _check_none_missing(self, view: Reader) -> None:
+        names = [ADMISSION + plugin_name(function) for function in self.functions]
+        if missing := missing_plugins(view, names, ADMISSION):
             raise FailedPrecondition(
                 f"services cannot be changed, because the deciding manager lacks {missing[0]}",
                 hint="start every manager with that admission function, or retire it with "

@@ -1,4 +1,4 @@
-"""The request that attaches a stand-alone container to networks.
+"""The handler of the request that attaches a stand-alone container to networks.
 
 As in SwarmKit, each attachment is a task without a service, which is bound to the container's node.
 It gets its address, its node's load balancer and its names like any other task, and keeps its
@@ -30,9 +30,8 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
     runtime = request.spec.attachment
     if runtime is None or not runtime.container_id:
         raise InvalidArgument("an attachment needs the id of its container")
-    wanted = {
-        one.target: one for one in (_resolve_config(tx, one) for one in request.spec.networks)
-    }
+    configs = (_resolve_config(tx, config) for config in request.spec.networks)
+    wanted = {config.target: config for config in configs}
     for task in tx.tasks_of_node(node.id):
         if task.spec.attachment != runtime:
             continue
@@ -55,7 +54,8 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
 
 
 def _resolve_config(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
-    """Return ``config`` with the id of its network. Raises the error of a rule that it breaks."""
+    """Return ``config`` with the id of its network. Raises an error if the network or an alias is
+    not valid for a container."""
     network: Network = find(view, "network", config.target)
     if not network.spec.attachable:
         raise PermissionDenied(f"network {config.target} not manually attachable")
@@ -103,7 +103,7 @@ def _check_address(view: Reader, network: Network, text: str) -> None:
         raise InvalidArgument(
             f"address {text} is not in a subnet of network {network.spec.name} ({subnets})"
         )
-    if any(one.partition("/")[0] == str(address) for one in _used_addresses(view, network)):
+    if any(used.partition("/")[0] == str(address) for used in _used_addresses(view, network)):
         raise AlreadyExists(f"address {text} is already in use on network {network.spec.name}")
 
 

@@ -1,5 +1,5 @@
-"""Batches of requests that apply atomically: the references between their steps, and the details of
-their errors."""
+"""Batches of requests that apply atomically (``Together``): the references between their steps, and
+the details of their errors."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ class PayloadsTooLarge(InvalidArgument, ResourceExhausted):
 
 
 def check_size(payloads: int) -> None:
-    """Raise ``InvalidArgument`` if a request has more than ``PAYLOADS_BYTES_MAX``."""
+    """Raise ``InvalidArgument`` if the total size of a request's payloads exceeds
+    ``PAYLOADS_BYTES_MAX``."""
     if payloads > PAYLOADS_BYTES_MAX:
         raise PAYLOADS.error(payloads, PayloadsTooLarge)
 
@@ -57,14 +58,14 @@ def resolve_references(view: Reader, step: Step) -> Step:
     if not isinstance(spec, ServiceSpec):
         return step
 
-    def found(reference: Reference) -> Any:
+    def with_id(reference: Reference) -> Any:
         """Add the id to a reference. A reference to a missing object is left unchanged, and is
         rejected later."""
         kind, id, name, _ = reference_parts(reference)
         existing = None if id else view.by_name(kind, name)
         return with_id_and_name(reference, existing.id, name) if existing is not None else reference
 
-    task = with_references(spec.task, found)
+    task = with_references(spec.task, with_id)
     changed: Any = attrs.evolve(spec, task=task)
     return step if task is spec.task else attrs.evolve(step, spec=changed)
 

@@ -81,7 +81,8 @@ class RequestForwarder:
         now: float,
         deadline: float | None = None,
     ) -> None:
-        """Send ``message(number)``, which a ``ForwardReply`` with that number answers."""
+        """Send ``message(number)`` with a new number, and call ``done`` with the ``ForwardReply``
+        that has the same number."""
         if leader is None:
             done(None, Unavailable("this node has no connection to the swarm's leader"))
             return
@@ -92,10 +93,12 @@ class RequestForwarder:
             )
             return
         self._last_number += 1
-        limit = now + FORWARD_TIMEOUT_S
+        expires_at = now + FORWARD_TIMEOUT_S
         if deadline is not None:
-            limit = min(limit, deadline)
-        self.forwarded[self._last_number] = _Forwarded(leader.node_id, leader.addr, done, limit)
+            expires_at = min(expires_at, deadline)
+        self.forwarded[self._last_number] = _Forwarded(
+            leader.node_id, leader.addr, done, expires_at
+        )
         self._out.send(leader.node_id, leader.addr, message(self._last_number))
 
     def is_duplicate(self, node_id: str, number: int) -> bool:

@@ -13,8 +13,8 @@ from pyswarm.orchestrator.certificates import ROTATE
 def role_for(node: Node) -> Role:
     """Return the role for a certificate of this node. Peers must accept a new manager's messages
     before it is a Raft member, and a former manager's until it has left the Raft group."""
-    wanted = node.should_be_manager or node.role is Role.MANAGER
-    return Role.MANAGER if wanted else Role.WORKER
+    is_manager = node.should_be_manager or node.role is Role.MANAGER
+    return Role.MANAGER if is_manager else Role.WORKER
 
 
 def own_node(machine: NodeMachine) -> Node | None:
@@ -26,8 +26,8 @@ def own_node(machine: NodeMachine) -> Node | None:
 
 
 def needs_new_certificate(node: Node, role: Role, *, is_outdated: bool) -> bool:
-    """Return whether a certificate of this ``role`` must be replaced now: either the node's role is
-    another one, or the node is asked to renew and the certificate ``is_outdated`` (issued by a root
+    """Return whether a certificate of this ``role`` must be replaced now: either the node's role
+    has changed, or the node is asked to renew and the certificate ``is_outdated`` (issued by a root
     that is being replaced)."""
     is_asked = node.certificate is not None and node.certificate.status == ROTATE
     return role_for(node) is not role or (is_asked and is_outdated)
@@ -45,9 +45,9 @@ def rejection_reason(
     - It is a worker certificate, and the node has become a Raft member since it asked. The group
       would count on the node's vote, but no member would accept its messages, and without a leader
       it could get no other certificate.
-    - It was issued while the node trusts other roots. A rotation stops waiting for a node once it
-      has a certificate from the next root, so the node must trust that root before the old one is
-      gone.
+    - It was issued under roots that differ from those that the node trusts. A rotation stops
+      waiting for a node once it has a certificate from the next root, so the node must trust that
+      root before the old one is gone.
     """
     if role is not Role.MANAGER and machine.manager is not None:
         return "the node became a Raft member while a worker certificate was issued to it"

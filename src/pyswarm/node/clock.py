@@ -1,10 +1,11 @@
-"""Cluster time: the leader's clock, which never goes back.
+"""Cluster time: the leader's clock, which never goes backwards.
 
-A new leader starts it at the stamp of the last entry or at the wall clock, whichever is later. From
-there it advances with the local monotonic clock. So a deadline never passes twice, even if a wall
-clock is set back or a new leader's clock is behind.
+A new leader starts it at the timestamp of the last entry or at the wall clock, whichever is later.
+From there it advances with the local monotonic clock. So a deadline never passes twice, even if a
+wall clock is set back or a new leader's clock is behind.
 
-Schedules follow the wall clock, which may be behind cluster time, or be set during a leader's term.
+Schedules follow the wall clock, which may be behind cluster time, or be adjusted during a leader's
+term.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class ClusterClock:
         self.set_wall_clock(wall, now)
 
     def set_wall_clock(self, wall: float, now: float) -> None:
-        """Note what the wall clock shows at monotonic ``now``."""
+        """Record the wall-clock time at monotonic ``now``."""
         self._wall_ahead = wall - now
 
     def wall(self, at: float) -> float:

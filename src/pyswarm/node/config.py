@@ -62,7 +62,8 @@ class NodeConfig:
     raft: RaftConfig | None = None
     """Timings to use; its id is replaced by the member's own."""
     make_scheduler: MakeScheduler = Scheduler
-    """Makes the scheduler that places tasks while this node leads, and that explains placements."""
+    """Creates the scheduler that places tasks while this node leads, and that explains
+    placements."""
     admission: tuple[AdmissionFunction, ...] = ()
     plugins: tuple[str, ...] = ()
     """The names of all of this node's plug-ins; see :mod:`pyswarm.node.plugins`."""

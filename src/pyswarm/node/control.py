@@ -1,4 +1,4 @@
-"""The dispatch table of requests: the handler function for each request class.
+"""The dispatch table that maps each request class to its handler function.
 
 Every command (Python, another manager, the Docker API, a stack file) becomes one of these request
 values, so validation and errors are the same for all. Each function runs in a savepoint of a turn:
@@ -140,8 +140,8 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.SetAttachments: attachments.set_attachments,
     requests.Together: run_batch,
 }
-"""The function for each request class. The leader's own dispatcher sends ``RegisterNode`` and the
-two after it."""
+"""The function for each request class. The leader's own dispatcher sends ``RegisterNode``,
+``SetNodeStates`` and ``RecordStatuses``."""
 
 
 def run(tx: Transaction, body: Any, context: Context) -> Any:
@@ -194,12 +194,12 @@ _FIND_UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
 
 def _check_limits(tx: Transaction, body: Any) -> None:
     """Check the spec, labels or node description that a request is about to store."""
-    if (updated := _FIND_UPDATED.get(type(body))) is None:
+    if (find_updated := _FIND_UPDATED.get(type(body))) is None:
         spec = body.description if type(body) is requests.JoinNode else getattr(body, "spec", None)
         if spec is not None:
             check_spec(spec)
         return
-    stored = updated(tx, body)
+    stored = find_updated(tx, body)
     spec = (
         body.spec if hasattr(body, "spec") else stored and replace(stored.spec, labels=body.labels)
     )

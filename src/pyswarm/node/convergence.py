@@ -80,16 +80,17 @@ class ConvergenceWatcher:
         self._make_scheduler = make_scheduler
         self._id = seen.id
         self._monitored = monitored
-        self._rolled_back = ""
-        self._newest = seen.spec_version
+        self._rollback_reason = ""
+        self._newest_spec_version = seen.spec_version
         self._progress = Progress(0, 0)
-        self._uncounted: tuple[Reader, Service] | None = None
+        self._progress_source: tuple[Reader, Service] | None = None
+        """The state of the last check, while its progress has not been computed yet."""
 
     @property
     def progress(self) -> Progress:
         """The progress as of the last check. It is computed on demand."""
-        if self._uncounted is not None:
-            self._check_slots(*self._uncounted)
+        if self._progress_source is not None:
+            self._check_slots(*self._progress_source)
         return self._progress
 
     def check(self, view: Reader) -> Outcome | None:
@@ -100,7 +101,7 @@ class ConvergenceWatcher:
             return Failed(service, reason)
         if is_job(service):
             return self._check_job(view, service)
-        self._uncounted = view, service
+        self._progress_source = view, service
         status = service.update_status
         if status is not None:
             if status.state.is_paused:
@@ -108,9 +109,10 @@ class ConvergenceWatcher:
                 if is_paused_for_approval(status):
                     return Blocked(service, reason, (), ())
                 return Failed(service, reason, _failures(view, service, service.spec_version))
-            if service.spec_version < self._newest:  # only a rollback lowers it
-                self._rolled_back = self._rolled_back or f"the update was undone: {status.message}"
-        self._newest = max(self._newest, service.spec_version)
+            if service.spec_version < self._newest_spec_version:  # only a rollback lowers it
+                reason = f"the update was undone: {status.message}"
+                self._rollback_reason = self._rollback_reason or reason
+        self._newest_spec_version = max(self._newest_spec_version, service.spec_version)
         outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
             return repeated_failure(view, service)
@@ -118,9 +120,9 @@ class ConvergenceWatcher:
             return outcome
         if self._monitored and is_updating(service):
             return None
-        if self._rolled_back:
+        if self._rollback_reason:
             failed_tasks = _failures(view, service, service.previous_spec_version)
-            return Failed(service, self._rolled_back, failed_tasks)
+            return Failed(service, self._rollback_reason, failed_tasks)
         return outcome
 
     def timeout_error(self, timeout: float) -> DeadlineExceeded:
@@ -131,7 +133,7 @@ class ConvergenceWatcher:
         )
 
     def _check_slots(self, view: Reader, service: Service) -> Outcome | None:
-        self._uncounted = None
+        self._progress_source = None
         if running := _all_running(view, service):
             self._progress = Progress(len(running), len(running))
             return Converged(service, running)
@@ -194,10 +196,9 @@ class ConvergenceWatcher:
         self, view: Reader, service: Service, slots: list[list[Task]]
     ) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
-        others = [view.need("service", id) for id in awaited_services(view, service)]
-        if blocked := blocked_by_dependencies(
-            service, [o for o in others if self._will_not_start(view, o)]
-        ):
+        dependencies = [view.need("service", id) for id in awaited_services(view, service)]
+        stuck_dependencies = [other for other in dependencies if self._will_not_start(view, other)]
+        if blocked := blocked_by_dependencies(service, stuck_dependencies):
             return blocked
         stuck = _StuckSlots(view, service)
         if not all(map(stuck.add, slots)):
@@ -315,8 +316,9 @@ def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
 
 
 def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
-    """Return the tasks of a replicated service if each slot has one current, running task, and
-    otherwise none. Every wait ends in this case, so it is decided without examining each slot."""
+    """Return the tasks of a replicated service if each slot has one current, running task;
+    otherwise an empty tuple. This is how every successful wait ends, so it has a fast path that
+    does not examine each slot."""
     if not isinstance(service.spec.mode, Replicated):
         return ()
     tasks, running = view.tasks_of_service(service.id), TaskState.RUNNING
@@ -341,7 +343,7 @@ def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
 
 
 def _is_starting_a_task(view: Reader, service: Service) -> bool:
-    """Return whether a replicated service is plainly making progress. This is much cheaper than
+    """Return whether a replicated service is obviously making progress. This is much cheaper than
     examining every slot, which a wait would otherwise do after each commit."""
     if service.after or not isinstance(service.spec.mode, Replicated):
         return False
@@ -364,7 +366,8 @@ def _failures(view: Reader, service: Service, spec_version: int) -> tuple[Task, 
 
 
 def _is_seen_running(view: Reader, task: Task) -> bool:
-    """Return whether the task is known to run: a silent node may have died with its tasks."""
+    """Return whether the task is known to run: an unresponsive node may have died with its
+    tasks."""
     node = view.node(task.node_id)
     return task.state is TaskState.RUNNING and node is not None and node.state is NodeState.READY
 
@@ -375,8 +378,8 @@ def _node_slots(view: Reader, service: Service) -> list[Key]:
     keys = []
     for node in view.nodes():
         tasks = view.tasks_of_slot(service.id, 0, node.id)
-        is_open = node.spec.availability is not Availability.PAUSE or any(map(_is_live, tasks))
-        if is_open and wants_task_on(view, service, node, tasks):
+        has_slot = node.spec.availability is not Availability.PAUSE or any(map(_is_live, tasks))
+        if has_slot and wants_task_on(view, service, node, tasks):
             keys.append((0, node.id))
     return keys
 

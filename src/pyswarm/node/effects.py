@@ -29,7 +29,8 @@ class SendTo(Effect):
 
 @frozen
 class PersistLog(Effect):
-    """Write the batch of ``ready``, in the order of these effects; then answer ``Persisted``.
+    """Write the batch of ``ready`` to the log, then answer ``Persisted``. Batches are written in
+    the order of their effects.
 
     ``seat`` is the Raft member id that the log belongs to: a node may leave the group and rejoin
     under a new id before the disk has answered for the old one.
@@ -42,7 +43,8 @@ class PersistLog(Effect):
 @frozen
 class SaveSnapshot(Effect):
     """Write ``snapshot`` in advance, between the log's writes; then answer ``SnapshotSaved``. It
-    takes effect with the ``PersistLog`` that names it; ``keep_old`` earlier snapshots stay."""
+    takes effect with the ``PersistLog`` that refers to it. ``seat`` is the Raft member id, as in
+    ``PersistLog``, and ``keep_old`` is the number of earlier snapshots to keep."""
 
     snapshot: Snapshot
     seat: int

@@ -51,14 +51,15 @@ def _explain_with_notes(
     """Explain a task, and note the results of its health checks and why the tasks before it
     failed."""
     explanation = explainer.explain(task)
-    own = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
-    why = "" if task.state in FAILED else failures.get(slot_identity(task), "")
-    notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
+    current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
+    earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
+    history = failed_before(retry_note(task, now or None), earlier_failure)
+    notes = filter(None, (current_problem, history))
     return attrs.evolve(explanation, note="; ".join(notes), lacks=_attachment_problem(view, task))
 
 
 def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
-    """Return the address or port that a task waits for before it can be scheduled."""
+    """Explain which address or port a task waits for before it can be scheduled."""
     error = allocator.obstacle(view, task)
     reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
     return Explanation(task.id, "", reason or describe_problem(task), {}, ())
@@ -69,9 +70,9 @@ def explain_service(
 ) -> tuple[Explanation, ...]:
     """Explain each task that should run for a service; waiting ones come first."""
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
-    known = view.tasks_of_service(service.id)
-    failures = last_failures(known)
-    tasks = [task for task in known if is_wanted(task) or _is_unfinished_job(task)]
+    all_tasks = view.tasks_of_service(service.id)
+    failures = last_failures(all_tasks)
+    tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
     del tasks[EXPLAINED_MAX:]
     allocator = Allocator.rebuild(view, 0.0) if any(map(_is_new, tasks)) else None
@@ -98,7 +99,7 @@ def _attachment_problem(view: Reader, task: Task) -> str:
 
 
 def unattached_network(view: Reader, task: Task) -> Network | None:
-    """Return a network of a placed task on which its node has got no address."""
+    """Return a network of a placed task on which its node has no address."""
     if view.is_mirror:
         return None
     node = view.node(task.node_id) if task.networks and may_hold_node(task) else None

@@ -1,4 +1,4 @@
-"""The requests about extensions (kinds of custom objects) and resources (such objects)."""
+"""The request handlers for extensions (kinds of custom objects) and resources (their instances)."""
 
 from __future__ import annotations
 

@@ -7,17 +7,18 @@ joins as soon as a manager answers. It founds a swarm only if all of these hold:
    may be the last member of a swarm whose other members lost their disks.
 2. **Every peer knows the same peers, and this replica has the lowest address.** This ensures a
    single founder, even while a DNS name is still gaining addresses.
-3. **Two surveys in a row found the same runs.** The answers of one survey are given at different
-   times, during which a swarm can pass from a peer that answers late to one that answered early. A
-   replica does not answer while it founds or joins, and starts a new run after that or a restart.
-   Equal runs therefore prove that all peers were without state at one instant.
+3. **Two surveys in a row found the same run ids** (``PeerState.run``). The answers of one survey
+   are given at different times, during which a swarm can pass from a peer that answers late to one
+   that answered early. A replica does not answer while it founds or joins, and starts a new run
+   after that or a restart. Equal runs therefore prove that all peers were without state at one
+   instant.
 
 The protocol stores nothing, so the loss of a disk cannot violate it. The rules rely on ``peers``
 listing every replica that runs. An address is therefore forgotten only after it has been unlisted
 for a while.
 
-A list of peers that start one by one cannot meet the first two rules. There the first entry founds
-the swarm without the peers that do not answer.
+If the listed peers start one at a time, the first two rules cannot be met. In that case the first
+entry of the list founds the swarm without the peers that do not answer.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class PeerState:
     """The workers' join token. Only a manager reports it."""
     is_leader: bool = False
     is_promoted: bool = False
-    """In the leader's answer to an admission: whether the asking node is to be a manager."""
+    """In the leader's answer to a promotion request, whether the asking node becomes a manager."""
     manager_token: str = attrs.field(default="", repr=False)
     """The managers' join token. It is reported once all managers accept spare replicas."""
     has_removed_caller: bool = False
@@ -102,14 +103,14 @@ class Formation:
     def __init__(self, own: PeerState, expect: int) -> None:
         self.own: PeerState = own
         self._expect = expect
-        self._confirming: dict[str, str] = {}
+        self._runs_to_confirm: dict[str, str] = {}
         self._listed_at: dict[str, float] = {}
-        self._members: dict[str, str] = {}
+        self._member_swarms: dict[str, str] = {}
 
     def list_peers(self, addrs: Iterable[str], now: float) -> None:
         """Record the addresses that ``peers`` currently resolves to. Forget addresses that it no
         longer lists, unless a member of a swarm answers there."""
-        self._listed_at.update(dict.fromkeys((*addrs, *self._members), now))
+        self._listed_at.update(dict.fromkeys((*addrs, *self._member_swarms), now))
         self._listed_at = {
             addr: at for addr, at in self._listed_at.items() if now < at + FORGET_AFTER_S
         }
@@ -121,16 +122,17 @@ class Formation:
 
         Raises ``DuplicateIdentity``, ``ForeignPeer`` and ``WrongSecret``.
         """
-        previous, self._confirming = self._confirming, {}
+        previous, self._runs_to_confirm = self._runs_to_confirm, {}
         check_unique(self.own, survey)
         states = states_of(survey)
         runs = {addr: peer.run for addr, peer in states.items()}
         members = {addr: peer.swarm_id for addr, peer in states.items() if peer.swarm_id}
-        self._members = members
+        self._member_swarms = members
         if len(set(members.values())) > 1:
             error = _foreign_peer_error("the peers belong to different swarms", members)
-            self._confirming = {addr: runs[addr] for addr in members}
-            if self._confirming == previous:  # otherwise one swarm may have ended during the survey
+            self._runs_to_confirm = {addr: runs[addr] for addr in members}
+            # A single survey proves nothing, because one of the swarms may have ended during it.
+            if self._runs_to_confirm == previous:
                 raise error
             return Wait(error)
         if managers := [addr for addr, peer in states.items() if peer.token]:
@@ -141,21 +143,21 @@ class Formation:
             _check_accepted(survey)
         if (reason := self._obstacle(survey, is_first)) is not None:
             return Wait(reason)
-        self._confirming = runs
+        self._runs_to_confirm = runs
         if self._is_confirmed(previous):
             return FoundSwarm()
         return Wait(_waiting_error("the peers to confirm that they have no state", ()))
 
     def _is_confirmed(self, previous: dict[str, str]) -> bool:
-        return self._confirming == previous
+        return self._runs_to_confirm == previous
 
     def _obstacle(self, survey: Survey, is_first: bool | None) -> SwarmError | None:
         """Return the reason why this replica must not found a swarm, or None."""
         if is_first is not None:
             absent = _unanswered_peers(survey, "unreachable")
             survey = {addr: peer for addr, peer in survey.items() if addr not in absent}
-        if (silence := unanswered_peers_error(survey)) is not None:
-            return silence
+        if (error := unanswered_peers_error(survey)) is not None:
+            return error
         states = states_of(survey)
         if members := [addr for addr, peer in states.items() if peer.swarm_id]:
             return _waiting_error("a manager of the swarm that these peers belong to", members)
@@ -205,14 +207,14 @@ def lacks_leader(machine: NodeMachine) -> bool:
 
 def peers_found(own: PeerState, survey: Survey) -> PeersFound:
     """Return the input that tells a running node where the other replicas of its swarm are."""
-    managers = [
+    replicas = [
         peer
         for peer in states_of(survey).values()
         if peer.swarm_id == own.swarm_id and peer.node_id != own.node_id
     ]
-    leader_addr = next((peer.addr for peer in managers if peer.is_leader), "")
+    leader_addr = next((peer.addr for peer in replicas if peer.is_leader), "")
     return PeersFound(
-        tuple(ManagerAddress(peer.node_id, peer.addr) for peer in managers), leader_addr
+        tuple(ManagerAddress(peer.node_id, peer.addr) for peer in replicas), leader_addr
     )
 
 
@@ -240,15 +242,15 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     """
     check_unique(own, survey)
     states = states_of(survey).items()
-    others = {
+    foreign = {
         addr: peer.swarm_id for addr, peer in states if peer.swarm_id not in ("", own.swarm_id)
     }
-    if not others:
+    if not foreign:
         return None
     error = _foreign_peer_error(
-        f"this replica belongs to swarm {own.swarm_id}, but peers do not", others
+        f"this replica belongs to swarm {own.swarm_id}, but peers do not", foreign
     )
-    if 2 * len(others) >= len(survey):
+    if 2 * len(foreign) >= len(survey):
         raise error
     return error
 

@@ -1,7 +1,7 @@
 """Warnings about settings that are valid, as in Docker, but have no effect here.
 
-Refusing them would break stack files and programs that work. Each warning names the setting, says
-why it has no effect, and says what to do.
+Refusing them would break stack files and programs that work. Each warning names the setting, and
+explains why it has no effect and what to do.
 """
 
 from __future__ import annotations

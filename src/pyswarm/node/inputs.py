@@ -74,7 +74,7 @@ class Persisted:
 
 @frozen
 class SnapshotSaved:
-    """The disk's answer to ``SaveSnapshot``."""
+    """The disk's answer to ``SaveSnapshot``. ``seat`` is the Raft member id from that effect."""
 
     index: int
     seat: int
@@ -143,13 +143,13 @@ NodeInput = (
 def take_next_input(inbox: deque[Any]) -> Any:
     """Take the next input from ``inbox``; calls that wait together become one ``CallBatch``."""
     first = inbox.popleft()
-    if not (inbox and _can_share(first) and _can_share(inbox[0])):
+    if not (inbox and _can_batch(first) and _can_batch(inbox[0])):
         return first
     calls = [first]
-    while inbox and len(calls) < CALL_BATCH_MAX and _can_share(inbox[0]):
+    while inbox and len(calls) < CALL_BATCH_MAX and _can_batch(inbox[0]):
         calls.append(inbox.popleft())
     return CallBatch(tuple(calls))
 
 
-def _can_share(input: Any) -> bool:
+def _can_batch(input: Any) -> bool:
     return type(input) is Call and type(input.body) in (Request, Barrier)

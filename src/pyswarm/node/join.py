@@ -50,6 +50,6 @@ class RemovalDetector:
             return False
         if self._unknown_since is None:
             self._unknown_since = now
-        is_ours = bool(session_id) and session_id == refusal.session_id
-        is_certain = is_ours or refusal.code == REMOVED_CODE
+        is_current_session = bool(session_id) and session_id == refusal.session_id
+        is_certain = is_current_session or refusal.code == REMOVED_CODE
         return is_certain or now >= self._unknown_since + REMOVED_AFTER_S

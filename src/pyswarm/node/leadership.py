@@ -2,8 +2,8 @@
 
 A leadership begins when the no-op entry of its term is applied, because the store then has
 everything that was committed before. Every reconciler is rebuilt from the store, and every node is
-expected to report. When the leader steps down, all of this is dropped, and waiting requests fail.
-No state here has to survive, because all of it can be rebuilt from the store.
+expected to open a new session. When the leader steps down, all of this is dropped, and waiting
+requests fail. No state here has to survive, because all of it can be rebuilt from the store.
 
 A leader appends one entry at a time, and only from this module: either a turn or a membership
 change. The version of a turn is therefore known when it opens: it is the next log index.
@@ -148,7 +148,9 @@ class Leadership:
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
         self._managers = replica.configuration, manager_addresses(replica.configuration)
-        self._quiet_until = self._review_at = float("-inf")
+        # After a reconciler's deadline led to an empty turn, deadlines are ignored for one tick.
+        self._quiet_until = float("-inf")
+        self._review_at = float("-inf")  # the earliest time of the next `_review_replicas`
         self._now = self._started_at = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
@@ -178,9 +180,9 @@ class Leadership:
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
         self.members = RaftMembership(self._store)
-        nodes = [node.id for node in self._store.nodes()]
-        for first in range(0, len(nodes), UNKNOWN_NODES_PER_TURN):
-            batch = nodes[first : first + UNKNOWN_NODES_PER_TURN]
+        node_ids = [node.id for node in self._store.nodes()]
+        for start in range(0, len(node_ids), UNKNOWN_NODES_PER_TURN):
+            batch = node_ids[start : start + UNKNOWN_NODES_PER_TURN]
             self._queue.appendleft(
                 Work(
                     partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica),
@@ -194,15 +196,16 @@ class Leadership:
         nothing until all were rebuilt, the followers would elect another leader, which would have
         the same problem."""
         object_count = sum(map(self._store.count, ("task", "node", "service")))
-        spent = 0
-        while self._supervisor.unbuilt and spent < OBJECTS_PER_STEP:
+        objects_read = 0
+        while self._supervisor.unbuilt and objects_read < OBJECTS_PER_STEP:
             self._supervisor.build_next(self.clock.at(now))
-            spent += object_count
+            objects_read += object_count
         if not self._supervisor.unbuilt:
             self._share_leases()
 
     def _share_leases(self) -> None:
-        """Let requests use the leases of the current allocator, or their own if it is missing."""
+        """Let requests use the current allocator's leases, or separate ones if the allocator is set
+        aside."""
         allocator = next(
             (reconciler for reconciler in self.reconcilers if isinstance(reconciler, Allocator)),
             None,
@@ -239,7 +242,8 @@ class Leadership:
             done(None, error)
             return
         except SwarmError as error:
-            # An earlier attempt may have been applied, or may still arrive, so a turn decides.
+            # An earlier attempt may have been applied, or may still arrive, so the rejection goes
+            # through a turn, which reads and writes the request's record.
             refuse = partial(_refuse, error)
             self._queue.append(Work(refuse, done, request.id, call_id=request.call_id))
             return
@@ -316,8 +320,8 @@ class Leadership:
         return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)
 
     def is_manager(self, node_id: str) -> bool:
-        """Return whether the leader's store (not a certificate) says that the node is or becomes a
-        manager."""
+        """Return whether the node is a manager or is becoming one, according to the leader's store
+        rather than a certificate."""
         node = self._store.node(node_id)
         return node is not None and (node.should_be_manager or node.role is Role.MANAGER)
 
@@ -524,6 +528,7 @@ class Leadership:
     # -- membership -------------------------------------------------------------------------
 
     def _propose_membership(self) -> bool:
+        """Propose the next membership change, if one is needed. Return whether one was proposed."""
         configuration = self._replica.configuration
         if self.members is None or self.members.is_reconciled(configuration):
             return False
@@ -583,9 +588,9 @@ class Leadership:
     @property
     def is_idle(self) -> bool:
         """True if no work is in progress or queued, so that all changes are committed."""
-        reports = self.dispatcher is not None and self.dispatcher.has_reports
-        waiting = self._queue or self._supervisor.unbuilt or self._deciding or reports
-        return self._turn is None and self._membership_index is None and not waiting
+        has_reports = self.dispatcher is not None and self.dispatcher.has_reports
+        has_work = self._queue or self._supervisor.unbuilt or self._deciding or has_reports
+        return self._turn is None and self._membership_index is None and not has_work
 
     @property
     def reconcilers(self) -> list[TurnReconciler]:
@@ -599,15 +604,15 @@ class Leadership:
             return self._now
         if self._turn is not None or self._membership_index is not None:
             return None
-        first = self.dispatcher.wake_at() if self.dispatcher is not None else None
+        earliest = self.dispatcher.wake_at() if self.dispatcher is not None else None
         # No turn opens during a leadership transfer, so a reconciler's deadline would stay due.
         if self._replica.transferee is None and (at := self._supervisor.wake_at()) is not None:
-            first = earlier(first, self.clock.monotonic(max(at, self._quiet_until)))
+            earliest = earlier(earliest, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
-            first = earlier(first, self.clock.monotonic_at(due))
+            earliest = earlier(earliest, self.clock.monotonic_at(due))
         if (expiry := self._lock_timers.wake_at()) is not None:
-            first = earlier(first, expiry)
-        return first
+            earliest = earlier(earliest, expiry)
+        return earliest
 
     def close(self, reason: str) -> None:
         """End the leadership, and fail all waiting requests."""

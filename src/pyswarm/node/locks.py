@@ -2,7 +2,8 @@
 
 Every caller that holds or waits for a lock has one :class:`~pyswarm.model.Lock` object in the
 store. The objects with one name form a queue in order of creation. Those at its front are the
-holders, and only they have tokens. There is one holder, unless all have a greater ``limit``.
+holders, and only they have tokens. A lock has a single holder, unless every holder has asked for a
+greater ``limit``.
 
 Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
 an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
@@ -37,7 +38,7 @@ TTL_MIN_S = 0.5
 """A shorter lease would be lost whenever a disk sync or a garbage collection is slow."""
 
 ERROR_CHARACTERS_MAX = 1024
-"""An event keeps this much of a singleton's error."""
+"""The maximum length of a singleton's error message in an event."""
 
 RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease. Such changes are not reported as events."""
@@ -83,13 +84,13 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
 
 
 def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
-    """Start the ``ttl`` of a holder or waiter again. Raises ``LeaseLost`` if it has expired."""
+    """Restart the ``ttl`` of a holder or waiter. Raises ``LeaseLost`` if it has expired."""
     lock: Lock | None = tx.get("lock", request.id)
     if lock is None:
         raise LeaseLost("the lease has expired")
     # A grant in the same turn must keep its reason, or it would not be reported.
-    earlier = tx.overlays["lock"].get(lock.id)
-    reason = because(RENEWED) if earlier is None else earlier.because
+    earlier_change = tx.overlays["lock"].get(lock.id)
+    reason = because(RENEWED) if earlier_change is None else earlier_change.because
     return tx.update(replace(lock, renewals=lock.renewals + 1), reason)
 
 
@@ -184,7 +185,7 @@ class LockTimers:
                 self._deadlines.pop(old.id, None)
 
     def sync_with_store(self, view: Reader, now: float) -> None:
-        """Give a whole ``ttl`` to the objects that came from a snapshot, whose age is unknown."""
+        """Give a full ``ttl`` to the objects that came from a snapshot, whose age is unknown."""
         self._deadlines = {
             id: timer for id, timer in self._deadlines.items() if view.get("lock", id)
         }
@@ -198,7 +199,7 @@ class LockTimers:
             self._earliest = min(self._earliest, now + lock.ttl)
 
     def take_expired(self, now: float) -> list[tuple[str, int]]:
-        """Return the id and renewal count of each object whose time is up, once."""
+        """Remove and return the id and renewal count of each object that has expired."""
         if now < self._earliest:
             return []
         expired = [(id, count) for id, (count, at) in self._deadlines.items() if at <= now]

@@ -1,7 +1,8 @@
 """Finds objects by id, name or prefix, and lists objects by filters.
 
-A reference is an exact id, else an exact name (a node's hostname), else a unique prefix of an id;
-a prefix of a name is not enough. ``self`` names the node that was asked.
+A reference is tried as an exact id, then as an exact name (a node's hostname), then as a unique
+prefix of an id. A prefix of a name is not enough. ``self`` refers to the node that received the
+call.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ def _values(key: str, value: Any) -> list[Any]:
 
 
 def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id: str) -> list[Any]:
-    """Return the ids of services and nodes that a filter of tasks names."""
+    """Return a filter's values as strings. The services and nodes in a task filter become ids."""
     if kind == "task" and key in ("service", "node"):
         return [find(reader, key, str(value), self_id=self_id).id for value in values]
     return [str(value) for value in values]
@@ -138,18 +139,18 @@ def has_label(labels: Mapping[str, str], wanted: str) -> bool:
     return key in labels and (not equals or value == "" or labels[key] == value)
 
 
-def _mode(service: Any, value: str) -> bool:
+def _matches_mode(service: Any, value: str) -> bool:
     return MODE_WORDS[type(service.spec.mode)] == value
 
 
 def _matches_desired_state(task: Any, value: str) -> bool:
     """Return whether a task meets Docker's filter: ``running`` and ``accepted`` mean tasks that
     should run, ``shutdown`` all others."""
-    wanted = bool(task.desired_state <= TaskState.COMPLETE)
+    should_run = bool(task.desired_state <= TaskState.COMPLETE)
     if value in ("running", "accepted"):
-        return wanted
+        return should_run
     if value == "shutdown":
-        return not wanted
+        return not should_run
     raise InvalidArgument(f"invalid task desired state '{value}'")
 
 
@@ -157,7 +158,7 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("", "id"): lambda item, value: item.id.startswith(value),
     ("", "name"): lambda item, value: _name(item).startswith(value),
     ("", "label"): lambda item, value: has_label(_labels(item), value),
-    ("service", "mode"): _mode,
+    ("service", "mode"): _matches_mode,
     ("task", "service"): lambda task, value: task.service_id == value,
     ("task", "node"): lambda task, value: task.node_id == value,
     ("task", "slot"): lambda task, value: str(task.slot) == value,

@@ -7,8 +7,8 @@ so whatever runs this machine (the trio driver, the simulator, a test) runs the 
 - Every node has an **agent**, with a session to the leader (its own node included).
 - A manager has a :class:`~pyswarm.node.manager.Manager`: the replica, the store and, while it
   leads, the :class:`~pyswarm.node.leadership.Leadership`.
-- A **follower** forwards requests to the leader, once, with the caller's identity, and answers
-  agents by naming the leader. Reads are answered here, after a read index.
+- A **follower** forwards requests to the leader, once, with the caller's identity, and redirects
+  agents to the leader. Reads are answered here, after a read index.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class NodeMachine:
     # -- the machine ------------------------------------------------------------------------
 
     def step(self, now: float, input: NodeInput) -> Sequence[Effect]:
-        """Take one input; return the effects, in their order."""
+        """Handle one input, and return the effects in order."""
         self._now = now
         if self.halted:
             return ()
@@ -179,16 +179,16 @@ class NodeMachine:
         """Return the monotonic time of the next deadline, or None."""
         if self._out.to_self:
             return self._now
-        first = self._agent_deadline
+        earliest = self._agent_deadline
         if self.manager is not None:
             at = self.manager.wake_at()
-            if first is None or at < first:
-                first = at
+            if earliest is None or at < earliest:
+                earliest = at
         if self._forwarder.forwarded:
-            first = earlier(first, self._forwarder.wake_at())
+            earliest = earlier(earliest, self._forwarder.wake_at())
         if self._shutdown is not None and (due := self._shutdown.wake_at()) is not None:
-            first = earlier(first, due)
-        return first
+            earliest = earlier(earliest, due)
+        return earliest
 
     def _handle_input(self, input: NodeInput) -> None:
         match input:
@@ -274,11 +274,11 @@ class NodeMachine:
                 self._from_agent(identity, addr, message)
             case ForwardRequest(number, request):
                 self._serve_forwarded(identity, addr, number, request)
-            case AttachmentRequest(number, wanted):
+            case AttachmentRequest(number, attachments):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
                 # A node may only attach its own containers.
                 as_worker = attrs.evolve(identity, role=Role.WORKER)
-                self._submit(Request("", wanted, as_worker), answer, None)
+                self._submit(Request("", attachments, as_worker), answer, None)
             case StopNotice(number):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
                 self._submit(stop_request(identity.node_id), answer, None)
@@ -478,7 +478,8 @@ class NodeMachine:
                     self._shutdown.on_tasks_ended(self._now)
                 case _:
                     self._out.add(effect)
-        self._agent_deadline, self._membership_may_have_changed = self.agent.wake_at(), True
+        self._agent_deadline = self.agent.wake_at()
+        self._membership_may_have_changed = True
 
     def _seed_known_managers(self) -> None:
         """Give the agent, as its first input, the managers' addresses of the node's last run."""
@@ -507,6 +508,8 @@ class NodeMachine:
     # -- membership and record --------------------------------------------------------------
 
     def _join_raft_group(self, log: RecoveredLog) -> None:
+        # "Seat" is an older term for Raft membership. It remains in log events, and in the name of
+        # this random stream, which seeded runs depend on.
         self.manager = Manager(
             self.config, log, self._out, self._rng.child(f"seat {log.member_id}"), now=self._now
         )
@@ -524,14 +527,15 @@ class NodeMachine:
         other node has the swarm, so this one would wait forever."""
         if self.config.bootstrap is not None:
             return
-        others = any(manager.node_id != self.node_id for manager in self._managers)
-        is_alone = not others and not manager.replica.configuration.members
+        knows_others = any(known.node_id != self.node_id for known in self._managers)
+        is_alone = not knows_others and not manager.replica.configuration.members
         if manager.replica.is_leader_ready or is_alone:
             self._halt("failed", FailedPrecondition(INIT_UNFINISHED, hint=INIT_AGAIN_HINT))
 
     def _check_membership(self) -> None:
         """Join or leave the Raft group, according to the leader's last session message."""
-        manager, node, self._membership_may_have_changed = self.manager, self.agent.node, False
+        self._membership_may_have_changed = False
+        manager, node = self.manager, self.agent.node
         if manager is not None:
             if manager.replica.removed:
                 self._leave_raft_group()
@@ -637,7 +641,7 @@ def _was_removed_from_group(manager: Manager, manager_status: ManagerStatus | No
 
     A replica usually learns that from the log, or from other members. It cannot if the log never
     reached it, or if all members that it knows have left. A replica that follows a leader stays a
-    member, even if another swarm, recreated by force from one member, says otherwise.
+    member, even if another swarm, recreated by force from one member, reports otherwise.
     """
     replica = manager.replica
     if manager_status is not None and (

@@ -50,7 +50,7 @@ from pyswarm.store import Store
 READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
 
 SLEEP_TICKS_MAX = 20
-"""A member wakes at least once in this number of ticks (a second), even if its replica needs no
+"""A member wakes at least once in this number of ticks (one second), even if its replica needs no
 tick: it may become leader at any time and then needs a fresh wall clock, and the driver measures
 how late it wakes."""
 
@@ -111,7 +111,8 @@ class Manager:
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._last_heard_at: dict[int, float] = {}
         self.confirmed_at: float = 0.0
-        """The wall-clock time of the last message from the leader, or to this member as leader."""
+        """The wall-clock time of the last message from the leader, or from any member if this one
+        leads."""
         self._started_at = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
@@ -178,7 +179,7 @@ class Manager:
                 members[id], self.has_changed = peer, True
 
     def set_wall_clock(self, wall: float, now: float) -> None:
-        """Note the wall clock's time."""
+        """Record the wall-clock time at monotonic ``now``."""
         self._wall_offset = wall - now
         self._woken_at = now
         if self.leadership is not None:
@@ -229,11 +230,8 @@ class Manager:
         """Return the monotonic time of the next deadline or tick that has work."""
         if self.snapshots.is_taking or self._unapplied:
             return self._now
-        tick_s, idle_ticks, leadership = (
-            self.config.tick_s,
-            self.replica.quiet_ticks(),
-            self.leadership,
-        )
+        tick_s, leadership = self.config.tick_s, self.leadership
+        idle_ticks = self.replica.quiet_ticks()
         if idle_ticks and leadership is None and self.replica.role is not LEADER:
             idle_ticks -= 1  # see ``skip_idle_ticks``
         at = self._next_tick + idle_ticks * tick_s
@@ -331,12 +329,12 @@ class Manager:
         address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._indexed_configuration:
             self._indexed_configuration = configuration
-            before = self._configured_addresses
+            previous = self._configured_addresses
             self._configured_addresses = {
                 member.id: node_of_member(member) for member in configuration.members
             }
             self._member_addresses = {
-                id: self._member_addresses[id] if before.get(id) == node else node
+                id: self._member_addresses[id] if previous.get(id) == node else node
                 for id, node in self._configured_addresses.items()
             }
             if (own := self._member_addresses.get(self.replica.id)) is not None:
@@ -357,7 +355,7 @@ class Manager:
         return bool(self._unapplied)
 
     def _apply(self, ready: Ready) -> None:
-        """Apply ``ready`` at once if that is quick and nothing waits before it; else queue it."""
+        """Apply ``ready`` at once if that is quick and nothing is queued; otherwise queue it."""
         count = len(ready.committed)
         is_quick = ready.restore is None and (count < 2 or _slice_length(ready.committed) == count)
         if not self._unapplied and (is_quick or self._still_leads()):
@@ -459,7 +457,7 @@ class Manager:
             self.replica,
             self.store,
             self.out,
-            self._rng.child(f"office {term}"),
+            self._rng.child(f"office {term}"),  # seeded runs depend on this name
             now=self._now,
             wall=self._now + self._wall_offset,
             times=self.times,
@@ -569,7 +567,8 @@ class Manager:
         every running member campaigns or votes. After a start, all members count as reachable for
         that long."""
         timeout_s = self._raft_config.election_timeout_ticks * self.config.tick_s
-        # Followers get messages only from their leader, so silence counts from its loss.
+        # Followers get messages only from their leader, so the silence of other members counts only
+        # from the leader's last message.
         heard_at = max(self._last_heard_at.get(member_id, self._started_at), self._leader_heard_at)
         return self._now - heard_at <= 3 * timeout_s
 

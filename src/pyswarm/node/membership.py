@@ -6,7 +6,7 @@ at a time:
 
 - a node that should be a manager and is not a member is added as a learner, and promoted to voter
   once it has caught up (for replicas, :mod:`pyswarm.node.voters` decides that);
-- a replica's member follows it to a new address;
+- if a replica moves, its member's address is updated;
 - a member is removed if its node should be a worker, has left or was deleted (a leader transfers
   leadership first);
 - ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
@@ -66,7 +66,7 @@ class RaftMembership:
     store and the Raft configuration."""
 
     def __init__(self, view: Reader) -> None:
-        self._wanted: dict[str, None] = {}
+        self._wanted_managers: dict[str, None] = {}
         self._members: dict[str, None] = {}
         self.replicas: dict[str, None] = {}
         """The ids of the managers that ``Cluster.form`` started."""
@@ -75,7 +75,7 @@ class RaftMembership:
             self._track(node.id, node)
 
     def on_commit(self, changes: Iterable[Change]) -> None:
-        """Note nodes that joined, left, or have another desired role."""
+        """Track the nodes that joined, left, or changed their desired role."""
         for change in changes:
             if change.kind == "node" and _concerns_membership(change.old, change.new):
                 self._reconciled_configuration = None
@@ -83,10 +83,10 @@ class RaftMembership:
 
     def _track(self, node_id: str, node: Node | None) -> None:
         if node is not None and node.should_be_manager:
-            self._wanted[node_id] = None
+            self._wanted_managers[node_id] = None
         else:
-            self._wanted.pop(node_id, None)
-        if node_id in self._wanted and is_replica(node):
+            self._wanted_managers.pop(node_id, None)
+        if node_id in self._wanted_managers and is_replica(node):
             self.replicas[node_id] = None
         else:
             self.replicas.pop(node_id, None)
@@ -107,9 +107,9 @@ class RaftMembership:
         proposed at a time, and the replica may refuse one that would cost the quorum; the caller
         then tries the next. New voters come before removals."""
         members = {node_of_member(member).node_id: member for member in configuration.members}
-        ready = tuple(caught_up)
+        caught_up_ids = tuple(caught_up)
         has_changes = False
-        for node_id in self._wanted:
+        for node_id in self._wanted_managers:
             node = view.node(node_id)
             if node is not None and node_id not in members:
                 has_changes = True
@@ -124,12 +124,13 @@ class RaftMembership:
                 has_changes = True
                 yield UpdateMember(member.id, member_context(node_id, node.addr))
         for node_id, member in members.items():
-            if not member.voter and node_id in self._wanted and not self._is_spare(view, member):
+            is_wanted = node_id in self._wanted_managers
+            if not member.voter and is_wanted and not self._is_spare(view, member):
                 has_changes = True
-                if member.id in ready:
+                if member.id in caught_up_ids:
                     yield PromoteMember(member.id)
         for node_id, member in members.items():
-            if node_id not in self._wanted:
+            if node_id not in self._wanted_managers:
                 has_changes = True
                 yield RemoveMember(member.id)
         if not has_changes:
@@ -154,15 +155,15 @@ class RaftMembership:
             node = view.node(node_id)
             if node is not None and node.manager != self._status(view, member, configuration.epoch):
                 return True
-        is_newer = self._format(view, members) > view.swarm.format
-        is_newer |= self._plugins(view, members) != view.swarm.plugins
-        return is_newer or any(node_id not in members for node_id in self._members)
+        is_swarm_outdated = self._format(view, members) > view.swarm.format
+        is_swarm_outdated |= self._plugins(view, members) != view.swarm.plugins
+        return is_swarm_outdated or any(node_id not in members for node_id in self._members)
 
     def _format(self, view: Reader, members: Iterable[str]) -> int:
         """Return the newest format that all present and future members read."""
-        nodes = (view.node(node_id) for node_id in (*members, *self._wanted))
-        read = [format_of(node.description if node is not None else None) for node in nodes]
-        return min([FORMAT, *read])
+        nodes = (view.node(node_id) for node_id in (*members, *self._wanted_managers))
+        formats = [format_of(node.description if node is not None else None) for node in nodes]
+        return min([FORMAT, *formats])
 
     def _plugins(self, view: Reader, members: Mapping[str, Member]) -> tuple[str, ...]:
         """Return the plug-ins to record. Those of spares do not count, as a spare cannot lead."""
@@ -170,7 +171,8 @@ class RaftMembership:
         return plugins_to_record(view.swarm, map(view.node, node_ids))
 
     def write(self, tx: Transaction, configuration: Configuration) -> None:
-        """Write the configuration into the node objects."""
+        """Write the configuration into the node objects. The reasons ``seat`` and ``no-seat``
+        record that a node gained or lost its Raft membership."""
         members = {node_of_member(member).node_id: member for member in configuration.members}
         self._demote_lost_managers(tx, configuration, members)
         if (common := self._format(tx, members)) > tx.swarm.format:
@@ -224,8 +226,9 @@ def check_demotion(view: Reader, body: object, replica: Replica) -> None:
         # A node that has left is removed from the group anyway, once that is safe for the quorum.
         return
     member_id, configuration = node.manager.member_id, replica.configuration
-    others = any(voter != member_id for voter in configuration.voters)
-    if others and not configuration.keeps_quorum_without(member_id, replica.active_members()):
+    if all(voter == member_id for voter in configuration.voters):
+        return
+    if not configuration.keeps_quorum_without(member_id, replica.active_members()):
         raise FailedPrecondition(
             "can't remove member from the raft: this would result in a loss of quorum",
             hint="bring another manager back first, or demote one that is lost",

@@ -68,8 +68,8 @@ class ForwardReply:
 class JoinRequest:
     """A new node asks to join, with its token.
 
-    A repeated try with the same ``request_id`` gets the node of the first one. ``csr`` requests a
-    certificate, if the network needs one.
+    A retry with the same ``request_id`` gets the node that the first attempt created. ``csr``
+    requests a certificate, if the network needs one.
     """
 
     request_id: str

@@ -1,4 +1,4 @@
-"""The requests about networks: create, remove, and the answers of custom IPAM drivers."""
+"""The request handlers for networks: creation, removal, and the results of custom IPAM drivers."""
 
 from __future__ import annotations
 
@@ -81,16 +81,16 @@ def assign_subnets(tx: Transaction, request: AssignSubnets, context: Context) ->
         return tx.update(failed, because("subnets-refused", request.error))
     check_spec(replace(network.spec, ipam=IPAMOptions(configs=request.configs)))
     _check_subnets(request.configs)
-    served = context.leases.allocate(tx, replace(network, ipam_error=""), request.configs)
-    return tx.update(served, because("network-allocated"))
+    allocated = context.leases.allocate(tx, replace(network, ipam_error=""), request.configs)
+    return tx.update(allocated, because("network-allocated"))
 
 
 def subnets_released(tx: Transaction, request: SubnetsReleased, context: Context) -> None:
     """Forget a removed network whose IPAM driver has released its subnets."""
-    left = tuple(
+    remaining = tuple(
         [release for release in tx.swarm.subnet_releases if release[0] != request.network_id]
     )
-    tx.update(replace(tx.swarm, subnet_releases=left), because("subnets-released"))
+    tx.update(replace(tx.swarm, subnet_releases=remaining), because("subnets-released"))
 
 
 def _ipam_drivers(view: Reader) -> list[str]:
@@ -137,8 +137,8 @@ def _check_ingress(tx: Transaction, spec: NetworkSpec, context: Context) -> None
         raise Unimplemented("only overlay driver is currently supported for ingress network")
     if spec.attachable:
         raise InvalidArgument("ingress network cannot be attachable")
-    if present := context.leases.ingress(tx):
-        raise AlreadyExists(f"ingress network ({present}) is already present")
+    if existing := context.leases.ingress(tx):
+        raise AlreadyExists(f"ingress network ({existing}) is already present")
 
 
 def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) -> None:
@@ -155,8 +155,8 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
     tx.delete("network", network.id, Reason("remove-network", (network.spec.name,)))
     driver = network.spec.ipam.driver
     if has_custom_ipam(network.spec) and driver in _ipam_drivers(tx):
-        due = (*tx.swarm.subnet_releases, (network.id, driver))
-        tx.update(replace(tx.swarm, subnet_releases=due), because("subnets-due", driver))
+        releases = (*tx.swarm.subnet_releases, (network.id, driver))
+        tx.update(replace(tx.swarm, subnet_releases=releases), because("subnets-due", driver))
 
 
 def _check_ingress_unused(reader: Reader) -> None:

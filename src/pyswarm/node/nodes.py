@@ -1,4 +1,4 @@
-"""The requests about nodes: join, leave, update, removal, and agents' reports.
+"""The request handlers for nodes: join, leave, update, removal, and agents' reports.
 
 ``role`` is a node's current role, ``spec.desired_role`` the one that users want;
 :mod:`pyswarm.node.membership` changes the first to match, through the membership of the Raft group.
@@ -46,7 +46,7 @@ REVOKED_FOR_S = 7 * 24 * 3600.0
 
 OUTAGE_PERIODS = 6
 """The heartbeat periods for which a node keeps its tasks during an outage of its executor: by
-default 30 s, in which an engine can restart."""
+default 30 s, which is enough for an engine to restart."""
 
 STATUS_REASONS = {state: Reason("status", (str(state),)) for state in TaskState}
 """The reason for each state's changes, created only once because agents report thousands of
@@ -74,8 +74,8 @@ def role_of(reader: Reader, token: str) -> Role:
     """Return the role that a join token grants. Raises ``InvalidArgument``."""
     root = reader.swarm.root_ca
     given = token.encode()
-    for role, wanted in ((Role.MANAGER, root.manager_token), (Role.WORKER, root.worker_token)):
-        if wanted and hmac.compare_digest(given, wanted.encode()):
+    for role, expected in ((Role.MANAGER, root.manager_token), (Role.WORKER, root.worker_token)):
+        if expected and hmac.compare_digest(given, expected.encode()):
             return role
     raise InvalidArgument(TOKEN_ERROR, hint="ask a manager for its current join token")
 
@@ -132,7 +132,8 @@ def remove_node(tx: Transaction, request: RemoveNode, context: Context) -> None:
 
 
 def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
-    """Let a node leave the swarm: it is set down at once, and a manager is demoted as well."""
+    """Let a node leave the swarm: it is marked as down at once, and a manager is demoted as
+    well."""
     node = tx.node(request.node_id)
     if node is None:
         return
@@ -154,16 +155,14 @@ def _delete_node(tx: Transaction, node: Node) -> None:
     orphan_tasks(tx, node.id, is_removed=True)
     swarm = tx.swarm
     expiry = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
-    kept = tuple(
-        revoked for revoked in swarm.revoked if revoked.expires_at + REVOKED_FOR_S > tx.now
-    )
+    kept = tuple(entry for entry in swarm.revoked if entry.expires_at + REVOKED_FOR_S > tx.now)
     revoked = (*kept, RevokedCertificate(node.id, expiry))
     tx.update(replace(swarm, revoked=revoked), Reason("revoke", (node.id,)))
     tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
 
 
 def register_node(tx: Transaction, request: RegisterNode, context: Context) -> Node:
-    """Set a node ready, with its description, after its agent opened a session.
+    """Mark a node as ready and store its description, after its agent opened a session.
 
     If the node reports an outage of its executor, its state is unknown instead, and ``down_at`` is
     the end of its grace period. It stays down until the outage is over.

@@ -25,21 +25,22 @@ several callers."""
 class CommitNotices:
     """Controls ``holds_commit_notices`` of one replica."""
 
-    __slots__ = ("_prompt_until", "_replica", "due_at")
+    __slots__ = ("_no_delay_until", "_replica", "due_at")
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._prompt_until = -inf
+        self._no_delay_until = -inf
         self.due_at: float = -inf
-        """When a notice that is held must be sent."""
+        """The time at which a held notice must be sent."""
 
     def on_local_request(self, now: float, *, is_alone: bool) -> None:
-        """Note a request of a local caller; ``is_alone`` if the leader has no other work."""
-        self._hold(is_alone and self._prompt_until <= now < self.due_at, None)
+        """Note a request of a local caller; ``is_alone`` is true if the leader has no other
+        work."""
+        self._hold(is_alone and self._no_delay_until <= now < self.due_at, None)
 
     def on_forwarded_request(self, now: float, follower: int | None, *, is_alone: bool) -> None:
         """Note a request that the Raft member ``follower`` has forwarded."""
-        self._prompt_until = now + FORWARDED_S
+        self._no_delay_until = now + FORWARDED_S
         self._hold(is_alone and now < self.due_at, follower)
 
     def _hold(self, holds: bool, exempt: int | None) -> None:

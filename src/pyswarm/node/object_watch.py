@@ -2,7 +2,7 @@
 
 An :class:`ObjectCursor` runs next to a store. It turns the store's history into *updates*, and
 reports its position, from which another cursor can continue after a reconnect or a restart. If the
-history no longer reaches back so far, it lists the objects as they were at the start of the
+history no longer reaches back that far, it lists the objects as they were at the start of the
 history, and continues from there.
 
 An :class:`ObjectMirror` runs next to the application, possibly in another process. It remembers
@@ -34,7 +34,7 @@ Update = tuple[str, Any]
 - ``("put", resource)``: an object was created or changed.
 - ``("remove", resource)``: an object was removed.
 - ``("owned", id)``: something that belongs to the object with this id has changed.
-- ``("source", name)``: the sort of change that the next ``owned`` stands for.
+- ``("source", name)``: the kind of object whose change caused the next ``owned``.
 - ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
 
@@ -125,9 +125,9 @@ class ObjectCursor:
                 objects.pop(change.id, None)
             else:
                 objects[change.id] = change.old
-        present = [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
-        since = [update for change in changes for update in self._updates(store, change)]
-        return [*present, self._bookmark(version), *since, self._bookmark(watch.version)]
+        listing = [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
+        later_updates = [update for change in changes for update in self._updates(store, change)]
+        return [*listing, self._bookmark(version), *later_updates, self._bookmark(watch.version)]
 
     def _bookmark(self, version: int) -> Update:
         self._reported = version

@@ -1,11 +1,11 @@
-"""The requests about objects of an application's own kinds.
+"""The request handlers for objects of an application's own kinds.
 
 An object is a ``Resource`` named ``Kind/name``, which makes names unique within a kind. The kind is
 an ``Extension``, registered with its first object. Specs and statuses are JSON that managers store
 without reading it, so managers need none of the application's classes.
 
 Updates are checked against an object's ``generation`` rather than its version, so that a status
-that a controller has written meanwhile is no conflict.
+that a controller has written meanwhile causes no conflict.
 """
 
 from __future__ import annotations
@@ -146,7 +146,8 @@ def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) 
 
 
 def adopt(tx: Transaction, mark: int, owner: str) -> None:
-    """Give everything that a request has created since ``mark`` to the object with this id.
+    """Make the object with the id ``owner`` the owner of everything that a request has created
+    since ``mark``.
 
     Raises ``NotFound`` if it has created something and that object is gone.
     """
@@ -161,8 +162,8 @@ def _register(tx: Transaction, kind: str, context: Context) -> Extension:
     check_kind(kind)
     extension: Extension | None = tx.by_name("extension", kind)
     if extension is None:
-        made = Extension(free_id(tx, "extension", context.rng), ExtensionSpec(kind))
-        return tx.create(made, Reason("create-extension", (kind,)))
+        new_extension = Extension(free_id(tx, "extension", context.rng), ExtensionSpec(kind))
+        return tx.create(new_extension, Reason("create-extension", (kind,)))
     if extension.spec.name != kind:
         raise AlreadyExists(
             f"the kinds {kind} and {extension.spec.name} differ only in case",

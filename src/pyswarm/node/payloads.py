@@ -1,4 +1,4 @@
-"""The requests about secrets and configs. A payload is encrypted before it arrives, and never
+"""The request handlers for secrets and configs. A payload is encrypted before it arrives, and never
 decrypted here.
 
 The runtime checks a payload's size before encrypting it; names, duplicates and uses are checked

@@ -55,7 +55,8 @@ def missing_plugins(view: Reader, own: Collection[str], *kinds: str) -> tuple[st
 
 
 def without_plugin(view: Reader, name: str) -> tuple[str, ...]:
-    """Return ``Swarm.plugins`` without ``name``, which no manager may still have."""
+    """Return ``Swarm.plugins`` without ``name``. Raises an error if a voter still has that
+    plug-in."""
     recorded = view.swarm.plugins
     if name not in recorded:
         hint = f"the swarm has {', '.join(recorded) or 'no plug-ins'}"

@@ -72,8 +72,8 @@ class Preview:
         for cls in RECONCILERS:
             if cls is not Certificates and cls is not KeyManager:  # these never affect a task
                 view = reconcilers.view_for(cls, self.store, self._now)
-                made = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
-                reconcilers.add(made, rng.child(cls.__name__))
+                rebuilt = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
+                reconcilers.add(rebuilt, rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
         self._context = attrs.evolve(Context.for_reconcilers(reconcilers, rng), admission=admission)
         self._delaying = [
@@ -90,7 +90,7 @@ class Preview:
         self._unchecked = {service.id: None for service in store.services()}
 
     def forget_changes(self) -> None:
-        """Start ``decisions`` and ``commits`` anew."""
+        """Clear ``decisions`` and ``commits``."""
         self.decisions, self.commits = {}, []
 
     def changed(self, kind: str) -> list[str]:
@@ -107,19 +107,20 @@ class Preview:
         """Return the services that lack tasks or have an unfinished update, oldest first."""
         store = self.store
         services = filter(None, map(store.service, self._unchecked))
-        found = [
+        incomplete = [
             service
             for service in services
-            if _missing(store, service) or _unfinished(store, service)
+            if _missing_count(store, service) or _unfinished_note(store, service)
         ]
-        self._unchecked = {service.id: None for service in found}
-        return sorted(found, key=lambda service: service.created_at)
+        self._unchecked = {service.id: None for service in incomplete}
+        return sorted(incomplete, key=lambda service: service.created_at)
 
     def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
         return admit_automatic_rollback(tx, service, self._context)
 
     def turn(self, action: Action | None = None) -> None:
-        """Run one turn with ``action`` as its request; without one, with the nodes' reports.
+        """Run one turn with ``action`` as its request. Without an action, the turn records the
+        nodes' status reports.
 
         If ``action`` raises, the preview must not be used again.
         """
@@ -159,7 +160,7 @@ class Preview:
         for _ in self.settle_in_steps():
             pass
 
-    # One event at a time
+    # -- stepping through events one at a time
 
     def unreported(self) -> list[Task]:
         """Return the tasks that are about to start or stop."""
@@ -188,8 +189,8 @@ class Preview:
         ).wake_at()
 
     def _due_at(self) -> float | None:
-        first = self._reconcilers.wake_at()
-        if self._unreported or (first is not None and first <= self._now):
+        next_deadline = self._reconcilers.wake_at()
+        if self._unreported or (next_deadline is not None and next_deadline <= self._now):
             return self._now
         deadlines = (reconciler.wake_at() for reconciler in self._delaying)
         return min((at for at in deadlines if at is not None), default=None)
@@ -262,15 +263,17 @@ def is_placed(task: Task) -> bool:
 
 
 def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[str, int]:
-    """Return how many tasks each incomplete service lacks, by name: those that wait for a place,
+    """Return how many tasks each incomplete service lacks, by name: those that wait for a node,
     and those that ended and that the restart policy does not replace."""
     services = view.services() if among is None else among
     return {
-        service.spec.name: number for service in services if (number := _missing(view, service))
+        service.spec.name: number
+        for service in services
+        if (number := _missing_count(view, service))
     }
 
 
-def _missing(view: Reader, service: Service) -> int:
+def _missing_count(view: Reader, service: Service) -> int:
     tasks, mode = view.tasks_of_service(service.id), service.spec.mode
     waiting = sum(map(is_unplaced, tasks))
     if isinstance(mode, Replicated):
@@ -279,12 +282,14 @@ def _missing(view: Reader, service: Service) -> int:
 
 
 def unfinished_updates(view: Reader, among: Iterable[Service] | None = None) -> dict[str, str]:
-    """Return how far each unfinished update of a settled swarm has come, by service name."""
+    """Return how far each unfinished update of a settled swarm has progressed, by service name."""
     services = view.services() if among is None else among
-    return {service.spec.name: text for service in services if (text := _unfinished(view, service))}
+    return {
+        service.spec.name: text for service in services if (text := _unfinished_note(view, service))
+    }
 
 
-def _unfinished(view: Reader, service: Service) -> str:
+def _unfinished_note(view: Reader, service: Service) -> str:
     status = service.update_status
     if status is None or not (status.state.is_paused or status.state.is_under_way):
         return ""

@@ -19,7 +19,7 @@ from pyswarm.model.objects import KINDS
 from pyswarm.store import Change, Changes, Reader, Store, Transaction
 
 UNWATCHED = frozenset({"request", "secret", "config"})
-"""Kinds that only requests write: no reconciler reads them, and no node needs to know of them."""
+"""Kinds that only requests write. No reconciler reads them, and their changes affect no node."""
 
 WATCHED = frozenset(KINDS) - UNWATCHED
 """All other kinds."""
@@ -152,7 +152,7 @@ class Reconcilers:
             member.seen = 0
         for _ in range(ROUNDS_MAX):
             before = mark
-            for place, member in enumerate(self._members):
+            for index, member in enumerate(self._members):
                 if member.seen != since or mark != until:  # most reconcilers need the same changes
                     since, until = member.seen, mark
                     changed = tx.changes_since(since)
@@ -164,7 +164,7 @@ class Reconcilers:
                     is_due and member.due_at is not None and member.due_at <= now
                 ):
                     self._reconcile(member, tx, changed, now)
-                    self._stale_deadlines[place] = member
+                    self._stale_deadlines[index] = member
                     mark = tx.mark()
                     if mark - since >= SLICE_CHANGES:
                         yield

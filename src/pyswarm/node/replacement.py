@@ -48,13 +48,15 @@ def predecessors(
         and node.should_be_manager
     ]
     same_named = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
-    silence = {follower.id: follower.heard_ticks_ago for follower in replica.status().followers}
+    silent_ticks = {
+        follower.id: follower.heard_ticks_ago for follower in replica.status().followers
+    }
     heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
     replaced = []
     for member_id, addr, node in managers:
         if addr != newcomer.addr and not (newcomer.hostname and same_named == [node.id]):
             continue
-        ticks = silence.get(member_id, 0)  # the leader is not among the followers
+        ticks = silent_ticks.get(member_id, 0)  # the leader is not among the followers
         if member_id not in replica.active_members():
             replaced.append(node)
         elif addr == newcomer.addr or ticks is None or ticks > heartbeat_ticks:

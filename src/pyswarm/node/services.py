@@ -1,4 +1,4 @@
-"""The requests about services: create, update, roll back, remove.
+"""The request handlers for services: create, update, roll back, remove.
 
 Each function checks the request, writes the service and returns it. Later in the same turn, the
 reconcilers create its tasks, assign addresses and choose nodes.
@@ -98,10 +98,10 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         return _roll_back(tx, service, request.version, context)
     if request.reason:
         return _rescale(tx, service, request.spec, request, context)
-    earlier = (service.spec, service.previous_spec)
-    wanted = _validate_spec(tx, _with_current_names(tx, request.spec, *earlier), context)
-    spec = _run_admission(tx, wanted, service.spec, context)
-    if spec != wanted and spec == service.spec:
+    stored_specs = (service.spec, service.previous_spec)
+    requested = _validate_spec(tx, _with_current_names(tx, request.spec, *stored_specs), context)
+    spec = _run_admission(tx, requested, service.spec, context)
+    if spec != requested and spec == service.spec:
         # `apply` and stacks cannot tell that admission will restore the stored spec. Writing it
         # again would run a job again, and lose the previous spec.
         return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
@@ -131,8 +131,8 @@ def _write_update(
             return _write_without_rollout(tx, service, spec, reason, request.version)
     elif pause_after(spec):
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
-    last = _last_approved(service)
-    return _write_spec(tx, last, spec, tx.version, status, reason, request.version, context)
+    approved = _last_approved(service)
+    return _write_spec(tx, approved, spec, tx.version, status, reason, request.version, context)
 
 
 def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
@@ -144,10 +144,10 @@ def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
 def _last_approved(service: Service) -> Service:
     """Return the service with the spec to which the next update can be rolled back. This is never
     one that still awaits approval."""
-    before = service.previous_spec
-    if before is None or not awaits_approval(service):
+    previous = service.previous_spec
+    if previous is None or not awaits_approval(service):
         return service
-    return replace(service, spec=before, spec_version=service.previous_spec_version)
+    return replace(service, spec=previous, spec_version=service.previous_spec_version)
 
 
 def _write_without_rollout(
@@ -156,14 +156,14 @@ def _write_without_rollout(
     """Write a spec that replaces no task (such as a new replica count or new labels), without
     affecting the rolling update. An update that awaits approval continues if ``pause-after`` was
     removed."""
-    status, before = service.update_status, service.previous_spec
+    status, previous = service.update_status, service.previous_spec
     if status is not None and awaits_approval(service) and not pause_after(spec):
         status = _resumed_status(status, tx.now)
     changed = replace(
         service,
         spec=spec,
         spec_written=tx.version,
-        previous_spec=before and attrs.evolve(before, mode=spec.mode),
+        previous_spec=previous and attrs.evolve(previous, mode=spec.mode),
         update_status=status,
     )
     written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
@@ -193,7 +193,7 @@ def _rescale(
 def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Service:
     """Let a paused update or rollback continue."""
     status = service.update_status
-    if status is None or status.state not in _CONTINUED:
+    if status is None or status.state not in _RESUMED_STATES:
         state = "none" if status is None else f"one that is {status.state}"
         raise FailedPrecondition(
             f"service {service.spec.name} has no paused update, but {state}",
@@ -205,14 +205,14 @@ def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Serv
     return written
 
 
-_CONTINUED = {
+_RESUMED_STATES = {
     UpdateState.PAUSED: (UpdateState.UPDATING, "update in progress"),
     UpdateState.ROLLBACK_PAUSED: (UpdateState.ROLLBACK_STARTED, "rollback in progress"),
 }
 
 
 def _resumed_status(status: UpdateStatus, now: float) -> UpdateStatus:
-    state, message = _CONTINUED.get(status.state, (status.state, status.message))
+    state, message = _RESUMED_STATES.get(status.state, (status.state, status.message))
     return attrs.evolve(status, state=state, message=message, resumed_at=now)
 
 
@@ -274,24 +274,22 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
     previous = _with_current_names(tx, previous, previous)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
-    wanted, previous = (
-        previous,
-        _run_admission(tx, previous, service.spec, context, is_rollback=True),
-    )
-    _check_same_mode(previous, service.spec)
-    if previous.endpoint != service.spec.endpoint:
-        context.check_ports(tx, previous, service.id)  # another service may use the ports now
-    check_rollback_order(tx, service, previous)
+    spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
+    _check_same_mode(spec, service.spec)
+    if spec.endpoint != service.spec.endpoint:
+        context.check_ports(tx, spec, service.id)  # another service may use the ports now
+    check_rollback_order(tx, service, spec)
     status = None
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
     reason = Reason("roll-back-service", (service.spec.name,))
-    before = service.previous_spec_version if previous == wanted else tx.version
-    return _write_spec(tx, service, previous, before, status, reason, version, context)
+    spec_version = service.previous_spec_version if spec == previous else tx.version
+    return _write_spec(tx, service, spec, spec_version, status, reason, version, context)
 
 
 def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:
-    """Return the service with the previous spec that admission allows its failed update to restore.
+    """Run admission on the previous spec, which a failed update is about to restore. Return the
+    service with the result as its previous spec.
 
     This runs inside a reconciler, where an unexpected exception would set the service aside. It
     therefore raises nothing but a ``SwarmError``, whatever a function returns.
@@ -353,7 +351,7 @@ def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
 
 
 def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
-    """Return ``spec`` as it will be stored, or raise the error of the first rule that it breaks."""
+    """Return ``spec`` as it will be stored, or raise the first validation error."""
     if (converted := shares_from_labels(spec)) is not spec:
         check_within(spec := converted, tx.swarm.format)
     validate_service_spec(
@@ -389,10 +387,10 @@ def _with_network_ids(reader: Reader, spec: ServiceSpec) -> ServiceSpec:
     """Replace the names of networks by their ids, which are what is stored."""
     if not spec.task.networks:
         return spec
-    wanted = tuple(_resolve_network(reader, config) for config in spec.task.networks)
-    if wanted == spec.task.networks:
+    resolved = tuple(_resolve_network(reader, config) for config in spec.task.networks)
+    if resolved == spec.task.networks:
         return spec
-    task: TaskSpec = attrs.evolve(spec.task, networks=wanted)
+    task: TaskSpec = attrs.evolve(spec.task, networks=resolved)
     return attrs.evolve(spec, task=task)
 
 

@@ -1,6 +1,6 @@
 """The steps that a node takes for its swarm while it stops cleanly and its tasks end.
 
-1. It announces that it stops. The leader sets it *disconnected*, so that it gets no new tasks.
+1. It announces that it stops. The leader marks it as *disconnected*, so that it gets no new tasks.
 2. A leader then transfers the leadership to a voter that is not stopping.
 3. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
    (:mod:`pyswarm.node.voters`). It keeps answering meanwhile, since that change may need its vote.
@@ -43,7 +43,8 @@ def stop_request(node_id: str) -> Request:
 
 
 class Shutdown:
-    """The clean stop of one node. A worker asks the managers in ``rounds``, one after another."""
+    """The clean stop of one node. A worker sends its announcement to each group of managers in
+    ``rounds`` in turn, until one accepts it."""
 
     def __init__(self, announce: Announce, rounds: Sequence[Sequence[ManagerAddress]]) -> None:
         self._announce = announce
@@ -157,11 +158,8 @@ def _successor(manager: Manager) -> int | None:
 
 def _hands_over_vote(manager: Manager) -> bool:
     """Return whether this member has a vote that the leader is going to move or take away."""
-    policy, store, replica = (
-        replica_policy(manager.config.description),
-        manager.store,
-        manager.replica,
-    )
+    policy = replica_policy(manager.config.description)
+    store, replica = manager.store, manager.replica
     if policy is None or not store.has_swarm or store.swarm.format < REPLICAS_FORMAT:
         return False
     voters = replica.committed_configuration.voters

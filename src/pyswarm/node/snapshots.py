@@ -20,7 +20,8 @@ from pyswarm.raft import Replica, SlicePacker, Snapshot, unpack_slices
 from pyswarm.store import SnapshotReader, Store
 
 STEP_BYTES = 32 * 1024
-"""Smaller slices share a step, up to this size: each kind of object has slices of its own."""
+"""Small slices share a step, up to this size. They are common, because each kind of object has its
+own slices."""
 
 LOG_BYTES_MAX = 24 * 1024 * 1024
 """A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
@@ -84,7 +85,7 @@ class Snapshots:
         self._out = out
         self._taker: SnapshotTaker | None = None
         self._saving: Snapshot | None = None
-        self._needed: int | None = None
+        self._required_index: int | None = None
         self._not_before = float("-inf")
         self._checked_index = -1
         self._keep_entries = 0
@@ -92,7 +93,7 @@ class Snapshots:
 
     def require_at(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
-        self._needed = max(index, self._needed or 0)
+        self._required_index = max(index, self._required_index or 0)
         self._checked_index = -1
 
     def work(self, store: Store, now: float) -> None:
@@ -117,7 +118,7 @@ class Snapshots:
         self._checked_index = applied  # only a new entry can make a snapshot due
         if applied <= self.index:
             return False
-        if self._needed is not None and applied >= self._needed:
+        if self._required_index is not None and applied >= self._required_index:
             return True
         interval = store.swarm.spec.raft.snapshot_interval
         if not interval:
@@ -153,8 +154,8 @@ class Snapshots:
 
     def _set_index(self, index: int) -> None:
         self.index = index
-        if self._needed is not None and index >= self._needed:
-            self._needed = None
+        if self._required_index is not None and index >= self._required_index:
+            self._required_index = None
 
 
 def restore(chunks: Iterable[bytes]) -> Store:

@@ -64,7 +64,8 @@ class StackChange(Serializable):
         """Describe the change for display, one difference per line."""
         name = self.name.removeprefix(f"{stack}_")
         title = name if self.kind == "service" else f"{self.kind} {name}"
-        if self.action == "create" and self.kind in ("secret", "config") and _is_later(self.name):
+        has_versions = self.kind in ("secret", "config")
+        if self.action == "create" and has_versions and _is_later_version(self.name):
             yield f"{title}: new content, as a new version"
         elif self.action != "update":
             yield f"{title}: {self.action}d"
@@ -81,7 +82,7 @@ class StackChange(Serializable):
             yield f"{title}: {count} would find no node: {reason}"
 
 
-def _is_later(name: str) -> bool:
+def _is_later_version(name: str) -> bool:
     return version_of(name)[1] > 1
 
 
@@ -194,12 +195,12 @@ def _change(
 
 
 def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
-    """Leave out the label with the image's name in the file, if the image itself differs."""
-    differences = list(fields)
-    is_new_image = any(difference.field == "image" for difference in differences)
+    """Omit the label that records the image as written in the file, if the image itself differs."""
+    fields = list(fields)
+    is_new_image = any(difference.field == "image" for difference in fields)
     return [
         difference
-        for difference in differences
+        for difference in fields
         if not (is_new_image and difference.field == f"labels {IMAGE}")
     ]
 

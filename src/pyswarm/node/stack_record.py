@@ -1,7 +1,7 @@
 """The record of a stack's last deployment: the steps that undo it.
 
-Each stack has one, a resource that clients do not list. Payloads stay encrypted in it. The next
-deployment replaces it, and it is deleted with the last service of the stack.
+Each stack has one record, stored as a resource that clients do not list. Payloads stay encrypted in
+it. The next deployment replaces it, and it is deleted with the last service of the stack.
 """
 
 from __future__ import annotations

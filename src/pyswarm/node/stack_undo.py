@@ -59,21 +59,24 @@ def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     """Return the steps that undo ``steps``, which have not been applied to ``view`` yet. Changes of
     labels are not undone, and removed old versions of secrets and configs are not restored."""
     steps = tuple(steps)
-    gone = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
+    removed_ids = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
     return tuple(
         inverse
         for step in steps
-        if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_superseded(view, step, gone))
+        if not (
+            isinstance(step, RemoveSecret | RemoveConfig)
+            and _is_superseded(view, step, removed_ids)
+        )
         for inverse in _inverse_step(view, step)
     )
 
 
-def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[str]) -> bool:
+def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, removed_ids: set[str]) -> bool:
     """Return whether another version of the removed secret or config stays."""
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
     return old is not None and any(
-        obj.id not in gone
+        obj.id not in removed_ids
         and stack_name(obj) == stack_name(old)
         and version_of(obj.spec.name)[0] == version_of(old.spec.name)[0]
         for obj in view.all(kind)
@@ -118,7 +121,7 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
     change. Raises ``FailedPrecondition`` if there is nothing to undo.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
-    one by one, so only a record tells which of them belong together."""
+    one by one, so only a record shows which of them belong together."""
     services = [service for service in view.services() if stack_name(service) == stack]
     plan = undo_plan(view, stack)
     changed = _changed_since(services, plan)
@@ -128,11 +131,11 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
             f"which services of stack {stack} were deployed together is not known here: {names}",
             hint="roll these services back one by one",
         )
-    last = max((service.spec_written for service in changed), default=0)
+    last_written = max((service.spec_written for service in changed), default=0)
     steps: tuple[Step, ...] = tuple(
         UpdateService(service.id, service.version, rollback=True)
         for service in changed
-        if service.spec_written == last
+        if service.spec_written == last_written
     )
     if steps or plan is None:
         request = Together(steps)
@@ -142,8 +145,8 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
     if plan is not None and not steps:
         raise FailedPrecondition(f"stack {stack} has already been rolled back")
     removed = [step for step in steps if isinstance(step, RemoveService)]
-    is_whole = len(removed) == len(services)
-    if not steps or (is_whole and not any(isinstance(step, CreateService) for step in steps)):
+    removes_all = len(removed) == len(services)
+    if not steps or (removes_all and not any(isinstance(step, CreateService) for step in steps)):
         raise FailedPrecondition(
             f"stack {stack} has nothing to go back to",
             hint="its services were created by the last deployment: deploy other files, or remove",
@@ -158,8 +161,8 @@ def remaining_network_removals(view: Reader, request: Together) -> Together:
     used = ids_in_use(view, ())
     networks = {
         config.target: view.by_name("network", config.target)
-        for s in specs
-        for config in s.task.networks
+        for spec in specs
+        for config in spec.task.networks
     }
     steps = tuple(
         RemoveNetwork(network.id)

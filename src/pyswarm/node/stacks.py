@@ -118,26 +118,26 @@ def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str])
     """Return the object with this name and its later versions, latest first. Versions whose names
     belong to other entries of the file (``reserved_names``) are left out."""
     base, first = version_of(name)
-    others = {name.lower() for name in reserved_names} - {name.lower()}
-    numbers = {}
+    others = {reserved.lower() for reserved in reserved_names} - {name.lower()}
+    by_number = {}
     for obj in view.all(kind):
         base_name, number = version_of(obj.spec.name)
         is_later = base_name.lower() == base.lower() and number >= first
         if is_later and obj.spec.name.lower() not in others:
-            numbers[number] = obj
-    return [numbers[number] for number in sorted(numbers, reverse=True)]
+            by_number[number] = obj
+    return [by_number[number] for number in sorted(by_number, reverse=True)]
 
 
 def next_name(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> str:
     """Return the name of a new version, with the next number; ``name`` itself if there is no
     version yet."""
     reserved_names = [*reserved_names]
-    present = versions(view, kind, name, reserved_names)
-    if not present:
+    existing = versions(view, kind, name, reserved_names)
+    if not existing:
         return name
     base, _ = version_of(name)
-    number = max(version_of(obj.spec.name)[1] for obj in present)
-    used = {name.lower() for name in reserved_names}
+    number = max(version_of(obj.spec.name)[1] for obj in existing)
+    used = {reserved.lower() for reserved in reserved_names}
     name = f"{base}_v{number + 1}"
     while view.by_name(kind, name) is not None or name.lower() in used:
         number += 1
@@ -156,7 +156,7 @@ def deployment_steps(
     *,
     prune: bool,
 ) -> tuple[Step, ...]:
-    """Return the steps that lead to ``stack``; none if the swarm has it already.
+    """Return the steps that deploy ``stack``; none if the swarm already matches it.
 
     ``services`` are its services' specs, as they will be stored. With ``prune``, objects that have
     the stack's label but are not in ``stack`` are removed.
@@ -205,7 +205,7 @@ def _service_steps(
 
 
 def with_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return a whole new spec with the service's count of forced updates, unless it sets one.
+    """Return ``spec`` with the ``force_update`` count of ``current``, unless it sets its own.
 
     The count is part of the task spec, so resetting it would replace every task.
     """
@@ -238,9 +238,9 @@ def _payload_steps(
     belongs to another stack."""
     if chosen.is_new:
         create: Any = CreateSecret if kind == "secret" else CreateConfig
-        version_of = spec.name if chosen.name != spec.name else ""
+        base_name = spec.name if chosen.name != spec.name else ""
         named = attrs.evolve(spec, name=chosen.name)
-        yield create(named, chosen.sealed, version_of=version_of)
+        yield create(named, chosen.sealed, version_of=base_name)
         return
     present = view.by_name(kind, chosen.name)
     if present.spec.labels != spec.labels and stack_name(present) in ("", stack):
@@ -297,21 +297,19 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
     services (in their new, present or previous spec) and by tasks that still run. (Tasks of a
     removed service need only their networks.)
     """
-    gone = {step.service_id for step in steps if isinstance(step, RemoveService)}
+    removed_ids = {step.service_id for step in steps if isinstance(step, RemoveService)}
     updated = {step.service_id: step for step in steps if isinstance(step, UpdateService)}
     specs = [step.spec for step in steps if isinstance(step, CreateService)]
     for service in view.services():
         if service.id in updated:
             new = updated[service.id].spec or service.previous_spec
-            specs += [version for version in (new, service.spec) if version is not None]
-        elif service.id not in gone:
-            specs += [
-                version for version in (service.spec, service.previous_spec) if version is not None
-            ]
+            specs += [spec for spec in (new, service.spec) if spec is not None]
+        elif service.id not in removed_ids:
+            specs += [spec for spec in (service.spec, service.previous_spec) if spec is not None]
     used = {used_id for spec in specs for used_id in referenced_ids(spec.task)}
     for task in view.tasks():
         if is_wanted(task) and not has_ended(task):
-            if task.service_id in gone:
+            if task.service_id in removed_ids:
                 used.update(network.target for network in task.spec.networks)
             else:
                 used.update(referenced_ids(task.spec))

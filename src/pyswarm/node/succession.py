@@ -36,7 +36,8 @@ class Succession:
         recorded = self._store.swarm.plugins if self._store.has_swarm else ()
         if removed := [name for name in self._recorded if name not in recorded]:
             self._out.observe("plugins.removed", "warning", plugins=",".join(removed))
-        self._recorded, before = recorded, self.missing
+        self._recorded = recorded
+        before = self.missing
         self.missing = missing_plugins(self._store, self._own_plugins)
         if self.missing and self.missing != before:
             self._out.observe("plugins.missing", "error", plugins=",".join(self.missing))

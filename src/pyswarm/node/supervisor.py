@@ -12,7 +12,7 @@ the reconciler itself is set aside. The trial that finally passes becomes the tu
 
 A suspect gets another trial when a request changes it, and after a growing delay. It is resumed
 when the trial passes, so a turn never fails again for it. A service records that it is set aside
-(``Service.set_aside``), which tells users and the next leader.
+(``Service.set_aside``), so that users and the next leader know.
 """
 
 from __future__ import annotations
@@ -158,9 +158,11 @@ class ReconcilerSupervisor:
             else:
                 # Moves it to the end, so that others are retried first.
                 self.set_aside[suspect] = error
-        found = 0
+        set_aside_count = 0
         while not isinstance(outcome := (yield from self._trial(requests)), DecidedTurn):
-            suspects = self._suspects(requests, objects_last=found < SUSPECTS_PER_TURN_MAX)
+            suspects = self._suspects(
+                requests, objects_last=set_aside_count < SUSPECTS_PER_TURN_MAX
+            )
             if not suspects:
                 raise outcome
             suspect, problem = yield from self._bisect(requests, suspects, outcome)
@@ -168,7 +170,7 @@ class ReconcilerSupervisor:
             self.set_aside[suspect], self._retries = error, 0
             subject = self._describe(suspect, requests)
             self._out.observe("object.set-aside", "error", **subject, error=error)
-            found += 1
+            set_aside_count += 1
         return outcome
 
     def _suspects(self, requests: _Requests, *, objects_last: bool) -> list[str]:
@@ -197,7 +199,8 @@ class ReconcilerSupervisor:
     def _trial(
         self, requests: _Requests, hidden: Iterable[str] = ()
     ) -> Generator[None, None, DecidedTurn | Exception]:
-        """Decide the turn with new reconcilers, without ``hidden`` and what is set aside."""
+        """Decide the turn with new reconcilers, ignoring ``hidden`` and the suspects that are set
+        aside."""
         ignored = dict.fromkeys((*self.set_aside, *hidden))
         reconcilers = Reconcilers(set_aside=ignored)
         try:

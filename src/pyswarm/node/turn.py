@@ -37,7 +37,7 @@ RECONCILED_BYTES_MAX = 4 * 1024 * 1024
 room for the write that exceeds their budget."""
 
 RECORDED_CHARACTERS_MAX = 4096
-"""The record of a request keeps this much of an error message, which may quote the request."""
+"""The maximum length of an error message in a request's record. A message may quote the request."""
 
 APPLIED_KEY = "applied"
 """The key in an error's details that marks a request which was applied, but whose result is no
@@ -87,7 +87,7 @@ def run_requests(
     Large requests pause occasionally; ``store`` must not change until the turn is decided.
     """
     answers: list[WorkResult] = []
-    acknowledged: dict[tuple[str, str], None] = {}  # the kind and id of what requests have written
+    acknowledged: dict[tuple[str, str], None] = {}  # the objects written so far, by kind and id
     size = tx.size
     for work in works:
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
@@ -149,11 +149,13 @@ def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -
     written: tuple[tuple[str, str, int], ...] = ()
     if value is not None:
         written = ((kind_of(value), value.id, value.version),)
-    wire = None
+    wire_error = None
     if error is not None:
-        wire = error.to_wire()
-        wire["message"] = truncated(error.message, RECORDED_CHARACTERS_MAX)
-    record = RequestRecord(work.request_id, tx.version, tx.now, tx.now, written, wire, work.call_id)
+        wire_error = error.to_wire()
+        wire_error["message"] = truncated(error.message, RECORDED_CHARACTERS_MAX)
+    record = RequestRecord(
+        work.request_id, tx.version, tx.now, tx.now, written, wire_error, work.call_id
+    )
     tx.create(record, _RECORDED)
 
 
@@ -168,9 +170,9 @@ def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) 
     current = tx.get(kind, id)
     if work.wants_current or (current is not None and current.version == version):
         return WorkResult(work, current, None)
-    first = store.replaced(kind, id, version) or store.get(kind, id)  # this turn may replace it
-    if first is not None and first.version == version:
-        return WorkResult(work, first, None)
+    original = store.replaced(kind, id, version) or store.get(kind, id)  # this turn may replace it
+    if original is not None and original.version == version:
+        return WorkResult(work, original, None)
     error = Unavailable(
         f"the request was applied, but {kind} {id} has changed since, and its result is gone",
         hint="read the current state, and do not repeat the change",

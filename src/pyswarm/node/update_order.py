@@ -58,14 +58,14 @@ def _check(
 
 def _is_stuck(view: Reader, service: Service) -> bool:
     """Return whether every node that can run a task of the service already runs one."""
-    taken = {t.node_id: None for t in view.tasks_of_service(service.id) if is_wanted(t)}
-    if not taken:
+    occupied_nodes = {t.node_id: None for t in view.tasks_of_service(service.id) if is_wanted(t)}
+    if not occupied_nodes:
         return False
     if isinstance(service.spec.mode, Global):
         return True
     return not any(
         needs_task_on(service, node)
         and node.spec.availability is Availability.ACTIVE
-        and node.id not in taken
+        and node.id not in occupied_nodes
         for node in view.nodes()
     )

@@ -1,4 +1,4 @@
-"""The requests about cluster volumes (CSI): create, update, remove.
+"""The request handlers for cluster volumes (CSI): create, update, remove.
 
 Only a volume's labels and availability can be changed. The program that calls the CSI plug-ins
 records in the object what they did: creation, publication to nodes, deletion.

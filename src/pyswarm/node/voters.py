@@ -6,7 +6,8 @@ Every replica is a manager with a copy of the state. ``managers`` of them vote, 
 
 1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
    replica that keeps failing moves no further votes.
-2. A spare that has caught up is promoted while too few voters are there to stay.
+2. A spare that has caught up is promoted while too few voters remain, not counting those that have
+   failed or are stopping.
 3. A voter that is stopping is demoted once a spare has been promoted in its place. If it is
    elastic, it is also demoted without a spare, unless all voters are stopping.
 4. Surplus voters are demoted.
@@ -103,14 +104,14 @@ def member_states(
             states.append(MemberState(id, node, id in status.configuration.voters, is_leader=True))
             continue
         ticks = follower.heard_ticks_ago
-        answers = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
+        is_responsive = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
         states.append(
             MemberState(
                 id,
                 node,
                 follower.voter,
                 is_active=id in active,
-                is_current=answers and follower.match >= latest,
+                is_current=is_responsive and follower.match >= latest,
                 is_caught_up=follower.caught_up,
                 # A member that has never answered may have been added only a moment ago.
                 silent_s=min(led_s, now - node.updated_at) if ticks is None else ticks * tick_s,
@@ -165,10 +166,9 @@ def _members_to_change(members: Sequence[MemberState], now: float) -> Iterator[M
             )
             yield from elastic
     if len(staying) > wanted:
-        replicas = [candidate for candidate in staying if candidate.policy is not None]
+        replicas = [voter for voter in staying if voter.policy is not None]
         yield from sorted(
-            replicas,
-            key=lambda candidate: (candidate.is_current, may_vote(candidate.node), -candidate.id),
+            replicas, key=lambda voter: (voter.is_current, may_vote(voter.node), -voter.id)
         )
 
 

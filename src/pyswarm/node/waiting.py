@@ -23,8 +23,8 @@ from pyswarm.store import Reader
 
 
 def is_waiting_for_placement(view: Reader, task: Task) -> bool:
-    """Return whether a task lacks an address or a node, or cannot start because its node has got
-    no address on one of its networks."""
+    """Return whether a task lacks an address or a node, or cannot start because its node has no
+    address on one of its networks."""
     cannot_start = bool(task.err) and task.state < TaskState.RUNNING
     return is_unplaced(task) or (cannot_start and unattached_network(view, task) is not None)
 
@@ -79,7 +79,8 @@ class _LeavingTasks:
 
     def __init__(self, view: Reader) -> None:
         self._view = view
-        self._updates: dict[str, Outdated | None] = {}  # by service; None: no update advances
+        # By service id; None unless an update is advancing.
+        self._updates: dict[str, Outdated | None] = {}
 
     def __call__(self, task: Task) -> bool:
         view = self._view
@@ -93,11 +94,13 @@ class _LeavingTasks:
         if task.job_iteration is not None:
             return not service.after  # a job in its restart delay
         if service.id not in self._updates:
-            self._updates[service.id] = Outdated(service) if self._advances(service) else None
+            self._updates[service.id] = (
+                Outdated(service) if self._is_update_advancing(service) else None
+            )
         outdated = self._updates[service.id]
         return outdated is not None and outdated(task, view)
 
-    def _advances(self, service: Service) -> bool:
+    def _is_update_advancing(self, service: Service) -> bool:
         """Return whether an update is in progress, and is not itself waiting for a node or an
         address."""
         if service.update_status is None or not service.update_status.state.is_under_way:
@@ -134,5 +137,8 @@ def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
     """Return whether the task gets its addresses once the tasks that are leaving are gone."""
     if any(awaits_subnets(network) and not network.ipam_error for network in view.networks()):
         return True  # an IPAM driver is about to answer
-    gone = [other for other in view.tasks() if other.networks and leaving(other)]
-    return bool(gone) and Allocator.rebuild(view, 0.0).obstacle(view, task, gone) is None
+    leaving_tasks = [other for other in view.tasks() if other.networks and leaving(other)]
+    return (
+        bool(leaving_tasks)
+        and Allocator.rebuild(view, 0.0).obstacle(view, task, leaving_tasks) is None
+    )

@@ -69,14 +69,15 @@ class _Nodes:
 @exported_by("pyswarm")
 @attrs.frozen(init=False)
 class Drain(_Nodes):
-    """These nodes are drained: ``Drain("node-2", "node-3")``, or all that satisfy constraints:
-    ``Drain(where="node.labels.rack==3")``."""
+    """The hypothesis that these nodes are drained: ``Drain("node-2", "node-3")``, or all that
+    satisfy constraints: ``Drain(where="node.labels.rack==3")``."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen(init=False)
 class Lose(_Nodes):
-    """These nodes go down: ``Lose("node-2")``, or a rack: ``Lose(where="node.labels.rack==3")``."""
+    """The hypothesis that these nodes go down: ``Lose("node-2")``, or a rack:
+    ``Lose(where="node.labels.rack==3")``."""
 
 
 @exported_by("pyswarm")
@@ -310,11 +311,11 @@ def what_if(
     prediction = Prediction(
         store, changes, now, rng, make_scheduler, is_own=is_own, admission=admission
     )
-    first = prediction.result()
-    if not first.unmet:
-        return first
-    ids = {assignment.task.id: None for assignment in first.placement.assignments}
-    ids |= {pending.task.id: None for pending in first.unmet}
+    immediate = prediction.result()
+    if not immediate.unmet:
+        return immediate
+    ids = {assignment.task.id: None for assignment in immediate.placement.assignments}
+    ids |= {pending.task.id: None for pending in immediate.unmet}
     # Runs one turn, because the generator yields before each.
     list(islice(prediction.settle_in_steps(), 2))
     plan = prediction.result().placement
@@ -322,7 +323,7 @@ def what_if(
         pending.task for pending in plan.pending
     ]
     planned = [task for task in tasks if task.id in ids]
-    return attrs.evolve(first, placement=Plan(plan.scheduler, planned, plan.service_names))
+    return attrs.evolve(immediate, placement=Plan(plan.scheduler, planned, plan.service_names))
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:
