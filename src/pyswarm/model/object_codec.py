@@ -17,6 +17,8 @@ import zlib
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum
+from math import isfinite
+from types import NoneType
 from typing import Any, Generic, TypeVar
 
 from pyswarm.errors import InvalidArgument, UndecodableObject
@@ -102,6 +104,10 @@ def encode_status(status: object) -> bytes:
     A status has no declared class to be read with, so the application's own classes and enums in it
     become plain data.
     """
+    # Controllers return many statuses, and most are JSON data that needs no conversion or check.
+    with suppress(RecursionError, ValueError):  # the general path reports these
+        if type(status) is dict and TYPES_KEY not in status and _is_json_data(status):
+            return dumps(status).encode()
     if not isinstance(status, Mapping) and not is_record(type(status)):
         raise InvalidArgument(
             f"a status must be a dict of JSON data, but it is a {type(status).__name__}",
@@ -132,6 +138,15 @@ def plain_json(stored: bytes) -> Any:
     if type(data) is dict and _is_tag_table(data.get(TYPES_KEY)):
         del data[TYPES_KEY]
     return data
+
+
+def _is_json_data(value: Any) -> bool:
+    """Return whether ``value`` consists only of the classes that JSON itself reads back."""
+    if type(value) is dict:
+        return all(type(key) is str and _is_json_data(item) for key, item in value.items())
+    if type(value) is list:
+        return all(map(_is_json_data, value))
+    return type(value) in (str, int, bool, NoneType) or (type(value) is float and isfinite(value))
 
 
 def _serialize(data: Any) -> bytes:

@@ -204,8 +204,7 @@ class Lease(ApiObject):
 
     def _cluster_for(self, owner: str) -> Cluster:
         """Return the fenced cluster, whose new objects belong to ``owner``."""
-        fences = (*self._outer_scope.fences, self._fence)
-        scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
+        scope = RequestScope((*self._outer_scope.fences, self._fence), owner)
         cluster = type(self._cluster)(self._backend.scoped(scope))
         cluster._closed, cluster._controllers = self._cluster._closed, self._cluster._controllers
         cluster._jobs = self._cluster._jobs

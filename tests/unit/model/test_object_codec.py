@@ -7,6 +7,7 @@ import enum
 import json
 from collections import OrderedDict
 from datetime import UTC, date, datetime
+from types import MappingProxyType
 from typing import Any, Self
 
 import attrs
@@ -200,6 +201,22 @@ def test_tags_are_ignored_once_an_earlier_release_has_changed_the_data() -> None
     stored = codec.encode(spec)
     assert plain_json(stored) == {"field": "2026-01-02"}
     assert codec.decode(stored.replace(b"2026-01-02", b"never"), "one").field == "never"
+
+
+@pytest.mark.parametrize(
+    "value", [1, -0.0, 1e300, True, None, "naïve", [1, [2.5, {"b": 1, "a": []}]], {"$types": 1}]
+)
+def test_json_data_in_a_status_is_stored_alike_from_any_mapping(value: object) -> None:
+    status = {"z": value, "a": 1}
+    assert encode_status(status) == encode_status(MappingProxyType(status))
+
+
+def test_a_status_that_json_cannot_hold_is_refused() -> None:
+    endless: list[object] = []
+    endless.append(endless)
+    for value in (endless, "\ud800", 10**5000):
+        with pytest.raises(InvalidArgument, match="a status must be a dict of JSON data"):
+            encode_status({"value": value})
 
 
 def test_classes_in_a_status_become_plain_data() -> None:
