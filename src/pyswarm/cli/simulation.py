@@ -138,20 +138,20 @@ def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) ->
     """Yield the histories of these seeds: first those in ``log``, which are not run again."""
     from concurrent.futures import ProcessPoolExecutor  # it would slow the start of every command
 
-    known = read_log(log, plan) if log is not None else {}
-    yield from (known[seed] for seed in seeds if seed in known)
-    missing = [seed for seed in seeds if seed not in known]
+    logged = read_log(log, plan) if log is not None else {}
+    yield from (logged[seed] for seed in seeds if seed in logged)
+    missing = [seed for seed in seeds if seed not in logged]
     with ProcessPoolExecutor(processes) as pool:
-        found = (
+        histories = (
             pool.map(plan.play, missing, chunksize=HISTORIES_PER_CHUNK)
             if processes > 1
             else map(plan.play, missing)
         )
-        for history in found:
+        for history in histories:
             if log is not None:
-                short = attrs.asdict(attrs.evolve(history, decisions=()))
+                record = attrs.asdict(attrs.evolve(history, decisions=()))
                 with log.open("a") as file:
-                    file.write(json.dumps(short) + "\n")
+                    file.write(json.dumps(record) + "\n")
             yield history
 
 
@@ -168,12 +168,12 @@ def read_log(log: Path, plan: Plan) -> dict[int, History]:
             f"{log} has the histories of another campaign: {first}",
             hint="name another file, or give the options of that campaign",
         )
-    found = {}
+    histories = {}
     for line in lines:
         raw = json.loads(line)
-        violations = tuple([Violation(**one) for one in raw.pop("violations")])
-        found[raw["seed"]] = History(violations=violations, **raw)
-    return found
+        violations = tuple([Violation(**fields) for fields in raw.pop("violations")])
+        histories[raw["seed"]] = History(violations=violations, **raw)
+    return histories
 
 
 def replay_command(plan: Plan, seed: int, files: tuple[str, ...]) -> str:

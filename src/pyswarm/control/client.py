@@ -47,7 +47,7 @@ class _PendingCall:
         self.data = data
         self.is_write = is_write
         self.sent_at: float | None = None  # when it was first sent, by the boot clock
-        self.formats: list[int] = []  # of the daemons that it was sent to
+        self.formats: list[int] = []  # the format of each daemon that it was sent to
         self.answered = trio.Event()
         self.answer: list[Any] | None = None
         self.failure: Unavailable | None = None  # why there is no answer, if that is known
@@ -64,10 +64,10 @@ class Connection:
         self._lost = lost
         self._repeats_calls = repeats_calls
         self._pending: dict[int, _PendingCall] = {}
-        # The streams that are open on the present daemon, or will be on the next.
+        # The streams that are open on the current daemon, or will be on the next.
         self._streams: set[int] = set()
         self._next_number = 0
-        self._outgoing: trio.MemorySendChannel[bytes] | None = None  # to the present socket
+        self._outgoing: trio.MemorySendChannel[bytes] | None = None  # to the current socket
         self._needs_socket = trio.Event()
         self._is_closed = False
         self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
@@ -184,14 +184,14 @@ class Connection:
 
     async def _exchange(self, frames: Frames) -> None:
         """Send calls and read answers until the socket closes."""
-        self._outgoing, waiting = trio.open_memory_channel[bytes](float("inf"))
+        self._outgoing, queued = trio.open_memory_channel[bytes](float("inf"))
         for pending in self._pending.values():
             if not pending.answered.is_set():
                 self._enqueue(pending)
         self.established.set()
 
         async def send() -> None:
-            async for data in waiting:
+            async for data in queued:
                 await frames.write_packed(data)
 
         try:
@@ -266,7 +266,7 @@ class Connection:
             for number, pending in self._pending.items()
             if pending.is_write
         ]
-        return [[(number, now - at) for number, at in sent if at is not None]]
+        return [[(number, now - sent_at) for number, sent_at in sent if sent_at is not None]]
 
     async def _handshake(self, frames: Frames) -> None:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""

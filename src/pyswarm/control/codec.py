@@ -2,8 +2,9 @@
 
 Values that msgpack knows stay as they are. Everything else is a pair ``[tag, content]``; lists
 themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only those of
-:mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, handles as
-their object, and a plan as its parts. Fields that the peer's version lacks are left out.
+:mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, a handle
+as the object that it holds, and a plan as its parts. Fields that the peer's version lacks are left
+out.
 
 No secret is sent, except one that the method asks for by name (a token, the unlock key): secrets'
 payloads and the swarm's keys are blanked.
@@ -43,7 +44,7 @@ def peer_format(rest: list[Any]) -> int:
 
 
 class Wire:
-    """The codec of one end.
+    """The codec of one end of a connection.
 
     ``handle`` creates a handle from a kind and a value; ``trusted`` means that the peer is the
     daemon, whose objects were checked when they were written.
@@ -100,8 +101,8 @@ class Wire:
             return ["h", value._target, self.encode(value._state), warnings]
         name = name_of(cls)
         if name in MODEL:
-            known = value if self._is_client else within(value, self.peer_format)
-            return ["m", name, model_wire.encode(without_secrets(known))]
+            compatible = value if self._is_client else within(value, self.peer_format)
+            return ["m", name, model_wire.encode(without_secrets(compatible))]
         if name is not None:
             return ["v", name, [self.encode(content) for content in self._contents(value)]]
         if isinstance(value, datetime):
@@ -154,8 +155,11 @@ class Wire:
                 has_explanations = bool(items) and name_of(type(items[0])) == "Explanation"
                 return core.Explanations(items) if has_explanations else tuple(items)
             case "d":
-                below = depth + 1
-                return {self._decode(k, below): self._decode(v, below) for k, v in content[0]}
+                inner_depth = depth + 1
+                return {
+                    self._decode(k, inner_depth): self._decode(v, inner_depth)
+                    for k, v in content[0]
+                }
             case "e":
                 return self._enum(content[0])(content[1])
             case "m":

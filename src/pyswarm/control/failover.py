@@ -125,7 +125,7 @@ class Failover:
                 self._successor.channel.close()
 
     async def _use(self, replica: _Replica, connection: Connection) -> bool:
-        """Run the connection on this replica until it is left. Return whether it served at all."""
+        """Use this replica until the client leaves it. Return False if the handshake failed."""
         self._last = replica.description
         log_event("client", "client.connected", "debug", {"addr": str(replica.address)})
 
@@ -173,8 +173,11 @@ class Failover:
     # -- finding a replica
 
     async def _find(self, instead_of: HostPort | None = None) -> _Replica | None:
-        """Return a replica that has a leader. Unless it is to replace the one at ``instead_of``, a
-        replica without a leader is the second choice: it can report its state."""
+        """Return a replica that has a leader, other than the one at ``instead_of``.
+
+        If there is none and ``instead_of`` is not given, a replica without a leader is returned,
+        since it can still report its state.
+        """
         self._reasons = {}
         replicas: list[_Replica] = []
         best = None
@@ -206,7 +209,7 @@ class Failover:
                     replica.channel.close()
 
     async def _addresses(self) -> list[HostPort]:
-        """Return the URL's present addresses in random order, then the other known managers."""
+        """Return the URL's current addresses in random order, then the other known managers."""
         listed = [entry for entry in self._entries if is_ip(entry.host)]
 
         async def resolve(entry: HostPort) -> None:

@@ -2,7 +2,8 @@
 
 The first frame each way is the handshake: ``["pyswarm-control", version, format]`` from the client,
 and ``["pyswarm-control", version, about, format]`` from the daemon. The format says which fields
-the sender knows. Then the client makes numbered calls, and the daemon answers them::
+the sender knows, and ``about`` describes the daemon's node. Then the client makes numbered calls,
+and the daemon answers them::
 
     client                                          daemon
     [CALL, n, target, method, self, args, kwargs]   [DONE, n, value, self, about] | [FAIL, n, error]
@@ -87,9 +88,9 @@ class Frames:
 
     def __init__(self, stream: ByteStream, *, bytes_max: int) -> None:
         self._stream = stream
-        self.bytes_max: int = bytes_max  # of a frame that is read
+        self.bytes_max: int = bytes_max  # the size limit of an incoming frame
         self.received_at: float = trio.current_time()  # when bytes last arrived
-        self.size: int = 0  # of the frame that was read last, in bytes
+        self.size: int = 0  # the size of the frame that was read last, in bytes
         self._buffer = bytearray()
 
     async def read(self) -> list[Any] | None:

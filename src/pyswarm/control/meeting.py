@@ -1,4 +1,4 @@
-"""The directory in which the processes of one host meet their node.
+"""The rendezvous directory, in which the processes of one host find their node.
 
 The process that holds the lock file there runs the node and serves the socket beside it. This is
 what ``shared=True`` and ``own_process=True`` have in common, on the side of a client.
@@ -23,7 +23,7 @@ TAKEOVER_S = 60.0
 
 RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after restarts that have failed
 
-SOCKET_PATH_BYTES_MAX = 103  # of macOS; Linux allows 107
+SOCKET_PATH_BYTES_MAX = 103  # the limit on macOS; Linux allows 107
 
 
 def directory_of(state_dir: object) -> Path:
@@ -36,7 +36,7 @@ def directory_of(state_dir: object) -> Path:
 
 
 def not_started(directory: Path, timeout: float) -> Unavailable:
-    """Return the error of a client that has waited in vain for another process."""
+    """Return the error for a client that timed out waiting for another process."""
     return Unavailable(
         f"the process that runs the node of {directory} has not started it within {timeout:g} s",
         hint="its log shows what it is waiting for",
@@ -45,7 +45,7 @@ def not_started(directory: Path, timeout: float) -> Unavailable:
 
 @contextmanager
 def socket_path(directory: Path) -> Iterator[str]:
-    """Return the socket's path. On Linux, a long one is shortened by way of a descriptor."""
+    """Return the socket's path. On Linux, a long one is shortened through ``/proc/self/fd``."""
     path = os.fspath(directory / SOCKET)
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):
         yield path

@@ -49,7 +49,7 @@ from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.swarm import own_node
 
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
-# the total size of the calls in flight on one connection
+# The limit for the total size of the calls in flight on one connection.
 REQUESTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX
 APPLICATION_FACTOR = 64
 """How much higher those two limits are for an application's own node, since the application has a
@@ -59,7 +59,7 @@ ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
 
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
-"""The errors by which a connection ends that the client did not close."""
+"""The errors that end a connection which the client did not close cleanly."""
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 
@@ -144,8 +144,8 @@ class _ClientSession:
         self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
-        self._client_id = ""  # of a client that repeats its calls on the next connection
-        self._ages: dict[int, float] = {}  # of the writes that it has sent before, by number
+        self._client_id = ""  # set only by a client that repeats its calls on the next connection
+        self._ages: dict[int, float] = {}  # the age of each write that it repeats, by call number
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
@@ -193,8 +193,8 @@ class _ClientSession:
             raise BadFrame("a call without a number")
         op, number, *rest = frame
         if op in (Op.CANCEL, Op.CLOSE):
-            if (given_up := self._calls.pop(number, None)) is not None:
-                given_up.cancel()
+            if (cancelled := self._calls.pop(number, None)) is not None:
+                cancelled.cancel()
             if op == Op.CLOSE and (stream := self._streams.pop(number, None)) is not None:
                 nursery.start_soon(stream.aclose)
         elif op in (Op.CALL, Op.OPEN, Op.TAKE):
@@ -263,7 +263,7 @@ class _ClientSession:
         number: int,
         target: Any,
         method_name: Any,
-        own: Any,
+        state: Any,
         args: Any,
         kwargs: Any,
         scope: Any = None,
@@ -273,10 +273,10 @@ class _ClientSession:
             if not isinstance(scope, RequestScope):
                 raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
             wire = wire.with_handles(partial(self._handle, scope=scope))
-        api_object, method = self._resolve(target, method_name, own, scope)
+        api_object, method = self._resolve(target, method_name, state, scope)
         value = await method(*wire.decode(args), **wire.decode(kwargs))
-        state = self._wire.encode(api_object) if isinstance(api_object, Handle) else None
-        return [await self._encode(value), state, self._changed_description()]
+        new_state = self._wire.encode(api_object) if isinstance(api_object, Handle) else None
+        return [await self._encode(value), new_state, self._changed_description()]
 
     def _open(self, number: int, call_fields: list[Any]) -> Exception | None:
         """Open a stream; return the error if that fails.
@@ -360,22 +360,22 @@ class _ClientSession:
             await trio.lowlevel.checkpoint()
         return ["packed", pieces]
 
-    # -- what the client knows without asking
+    # -- the description of the node, which is sent along with answers
 
     def _changed_description(self) -> Any:
-        about = self._describe_node()
-        if about == self._last_description:
+        description = self._describe_node()
+        if description == self._last_description:
             return None
-        self._last_description = about
-        return about
+        self._last_description = description
+        return description
 
     def _describe_node(self) -> Any:
         """Describe the node, for the attributes of the client's handle; None outside a swarm."""
         member = self._host.node()
         if member is None:
             return None
-        own_value: Node = own_node(member).value
+        node: Node = own_node(member).value
         return [
             *(member.node_id, member.addr, member.is_manager, member.is_leader),
-            self._wire.encode(own_value),
+            self._wire.encode(node),
         ]

@@ -42,7 +42,7 @@ _VALUES_BY_MODULE = {
     "pyswarm.sdk.status": "ManagerState Status",
     "pyswarm.sdk.update_status": "SlotStep UpdateStep",
 }
-"""Classes that are sent field by field. A client imports only those that it meets."""
+"""Classes that are sent field by field. A client imports only the ones that it encounters."""
 
 _MODULES = {name: module for module, names in _VALUES_BY_MODULE.items() for name in names.split()}
 _RENAMED = {"Reason": "Because"}  # from the name of the class to its name on the socket

@@ -59,7 +59,7 @@ FINAL_REPORTS_S = 2.0  # how long clients may take to fetch the last reports
 
 
 def main(make_cluster: MakeCluster) -> None:
-    """Run the node that the parent process describes. The argument is the lock's descriptor."""
+    """Run the node that the parent process describes. ``sys.argv[1]`` is the lock's descriptor."""
     faulthandler.enable()
     lock = fork.close_on_fork(int(sys.argv[1]))
     os.set_inheritable(lock, False)
@@ -86,7 +86,7 @@ class NodeProcess:
         self._clients: dict[str, int] = {}  # the server's pid, by the id of each client
         self._connections = 0
         self._has_launcher_connected = False
-        self._server_pid = 0  # of the client that left last
+        self._server_pid = 0  # the server's pid for the client that left last
         self._known_workers: set[int] = set()  # the server's workers when a client last connected
         self._unused_until = -math.inf  # when to stop if there is no client
         self._is_abandoned = True  # whether the client that left last was killed
@@ -132,7 +132,7 @@ class NodeProcess:
                         await self._wait_changed()
 
     def exit(self) -> NoReturn:
-        """End the process, whatever threads the application's parts have left."""
+        """End the process, even if the application's plug-ins have left threads running."""
         if self.launch.is_temporary and self._is_abandoned:
             remove_tree(self._directory.parent)
         os._exit(0)
@@ -263,7 +263,7 @@ class NodeProcess:
     # -- waiting
 
     async def _poll(self) -> None:
-        """Wake the clients in intervals, so that reports travel in batches."""
+        """Wake the clients periodically, so that reports travel in batches."""
         while True:
             await trio.sleep(POLL_S)
             self._note_role()

@@ -12,8 +12,8 @@ from typing import Any
 from pyswarm.model.limits import truncated
 from pyswarm.sdk.backends.child.methods import Report
 
-REPORTS_MAX = 20_000  # while the application is too busy to take them; the oldest are dropped
-TEXT_CHARACTERS_MAX = 8_000  # of a message, a traceback or a field
+REPORTS_MAX = 20_000  # the queue's limit, for a busy application; the oldest reports are dropped
+TEXT_CHARACTERS_MAX = 8_000  # the longest message, traceback or field
 BATCH_CHARACTERS = 32_000
 """A batch ends beyond this size. It then fits into the socket's buffer, so that a paused
 application does not lose its connection."""
@@ -75,7 +75,7 @@ class Reports(logging.Handler):
 
     @property
     def is_empty(self) -> bool:
-        """Whether no report waits."""
+        """Whether the queue is empty."""
         return not self._queue
 
     def take(self) -> list[Report]:

@@ -118,7 +118,7 @@ class Host:
         self._runner: NodeRunner | None = None
         self._description: NodeDescription | None = None
         self._knows_swarm = False
-        """Whether the node has heard from its swarm since it started; before, a join is pending."""
+        """Whether the node has heard from its swarm since it started. Until then, it is pending."""
         self._removed = HostStatus()
         """The last status of a node that its swarm removed, kept until the host leaves."""
         self._idle_executor: Executor | None = None
@@ -278,10 +278,12 @@ class Host:
             if self._state is not HostState.LOCKED:
                 self.member()
                 raise NotLocked
-            how = ReopenOptions(UnlockKey.parse(key))
+            reopen_options = ReopenOptions(UnlockKey.parse(key))
             settings = self._settings(self._addresses)
             try:
-                await self._start_node(settings, sdk.reopen(settings, how), self._addresses)
+                await self._start_node(
+                    settings, sdk.reopen(settings, reopen_options), self._addresses
+                )
             except SwarmError as error:
                 self._set_state(HostState.LOCKED, SwarmLocked())
                 if isinstance(error, WrongUnlockKey):
@@ -389,12 +391,14 @@ class Host:
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
             await runner.end()
-            how = ReopenOptions(member.directory.unlock_key, force_new_cluster=True)
+            reopen_options = ReopenOptions(member.directory.unlock_key, force_new_cluster=True)
             try:
-                member = await self._start_node(settings, sdk.reopen(settings, how), node_addresses)
+                member = await self._start_node(
+                    settings, sdk.reopen(settings, reopen_options), node_addresses
+                )
             except SwarmError:
                 previous_settings = self._settings(previous_addresses)
-                previous_options = ReopenOptions(how.unlock_key)
+                previous_options = ReopenOptions(reopen_options.unlock_key)
                 await self._start_node(
                     previous_settings,
                     sdk.reopen(previous_settings, previous_options),
@@ -448,7 +452,7 @@ class Host:
         """Return the requested addresses, checked. Raises ``InvalidArgument``.
 
         A joining node can do without an address to advertise, so an invalid one is ignored with a
-        warning in the log, as recorded from Docker.
+        warning in the log, as Docker was observed to do.
         """
         if not request.listen_addr:
             raise InvalidArgument('invalid ListenAddr "": invalid empty address')
@@ -496,10 +500,10 @@ class Host:
 
 def _normalize(request: W) -> W:
     """Return the request with its tokens, addresses and options normalized."""
-    texts = {
+    values = {
         field.name: trimmed(getattr(request, field.name)) for field in attrs.fields(type(request))
     }
-    return attrs.evolve(request, **texts)
+    return attrs.evolve(request, **values)
 
 
 def _checked_port(port: int) -> int:

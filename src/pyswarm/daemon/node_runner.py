@@ -97,7 +97,8 @@ class NodeRunner:
 
 
 def with_retries(prepare: Prepare) -> Prepare:
-    """Return ``prepare`` with retries until a manager answers, even if only "no leader"."""
+    """Return ``prepare`` with retries until a manager answers, even if its answer is that there is
+    no leader."""
 
     async def retry() -> PreparedNode:
         while True:

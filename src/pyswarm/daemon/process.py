@@ -96,7 +96,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             await nursery.start(_serve_engine, host, config, tls)
             startup.close()
             _record_control_socket(control, config.host.state_dir)
-            page = await nursery.start(_serve_dashboard, host, config, make_cluster)
+            dashboard_address = await nursery.start(_serve_dashboard, host, config, make_cluster)
             log_event(
                 name,
                 "daemon.ready",
@@ -105,7 +105,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
                     "state": str(host.state().state),
                     "control": str(control),
                     "engine": " ".join(config.addresses),
-                    "web": page,
+                    "web": dashboard_address,
                 },
             )
             notify("READY=1")
@@ -121,12 +121,17 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
 
 
 def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
-    """Check all addresses of the Engine API, and return those that are not read-only, with the one
-    for ``pyswarm exec`` and for tasks that mount Docker's socket. Raises ``InvalidArgument``."""
+    """Check all addresses of the Engine API, and return the writable ones.
+
+    The result includes the socket for ``pyswarm exec`` and for tasks that mount Docker's socket.
+    Raises ``InvalidArgument``.
+    """
     tls = config.tls is not None
     endpoints = [parse_address(address, tls=tls) for address in config.addresses]
-    read_only_places = [parse_address(address, tls=tls) for address in config.read_only_addresses]
-    if tls and all(endpoint.path for endpoint in (*endpoints, *read_only_places)):
+    read_only_endpoints = [
+        parse_address(address, tls=tls) for address in config.read_only_addresses
+    ]
+    if tls and all(endpoint.path for endpoint in (*endpoints, *read_only_endpoints)):
         raise InvalidArgument(
             "TLS applies only to tcp:// addresses of the Engine API, but none was given",
             hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",
@@ -168,14 +173,16 @@ async def _serve_dashboard(
         return
     from pyswarm.web import options, served
 
-    where = options(config.web, certificate=config.web_certificate)
+    web_options = options(config.web, certificate=config.web_certificate)
     file = config.host.state_dir / DASHBOARD_URL_FILE
-    if where.token and file.exists():  # keep links and scrapes valid
-        where = attrs.evolve(where, token=file.read_text().rstrip("/\n").rpartition("/")[2])
-    async with served(lambda: make_cluster(host.member()), where) as page:
-        if where.token:
-            replace_file(SystemFiles(), file, f"{page.url}\n".encode())
-        task_status.started(f"see {file}" if where.token else page.url)
+    if web_options.token and file.exists():  # keep links and scrapes valid
+        web_options = attrs.evolve(
+            web_options, token=file.read_text().rstrip("/\n").rpartition("/")[2]
+        )
+    async with served(lambda: make_cluster(host.member()), web_options) as dashboard:
+        if web_options.token:
+            replace_file(SystemFiles(), file, f"{dashboard.url}\n".encode())
+        task_status.started(f"see {file}" if web_options.token else dashboard.url)
         await trio.sleep_forever()
 
 

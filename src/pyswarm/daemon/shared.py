@@ -51,7 +51,7 @@ class SharedNode:
     first: tuple[sdk.Prepare, sdk.Wait]
     """The steps of a process whose block has not begun yet."""
     takeover: tuple[sdk.Prepare, sdk.Wait]
-    """The steps of a process that is in service. They must not time out."""
+    """The steps of a process whose block has already begun. They must not time out."""
     make_cluster: MakeCluster
     directory: Path = attrs.field(init=False)
 
@@ -81,7 +81,7 @@ class SharedNode:
         owning = trio.Semaphore(1)  # taken while this process runs the node
         pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
 
-        async def own(lock: ExitStack, is_takeover: bool) -> None:
+        async def run_node(lock: ExitStack, is_takeover: bool) -> None:
             try:
                 with lock, plain_errors():
                     await self._serve(path, is_takeover)
@@ -99,7 +99,7 @@ class SharedNode:
                 while True:
                     if owning.value and (lock := self._try_lock()) is not None:
                         owning.acquire_nowait()
-                        nursery.start_soon(own, lock, connection.established.is_set())
+                        nursery.start_soon(run_node, lock, connection.established.is_set())
                     with suppress(Unavailable):
                         await connection.run_at(path)
                         deadline = trio.current_time() + meeting.TAKEOVER_S
@@ -141,7 +141,7 @@ async def serve_node(
 ) -> None:
     """Run a node, and serve it on the socket at ``path``, until cancelled."""
     prepare, wait = steps
-    # The socket comes first, since only what exists can be hidden from tasks.
+    # The socket is created first, since a path must exist before it can be hidden from tasks.
     async with (
         listening([ListenAddress(path=path)]) as (sock,),
         sdk.running(settings, partial(_prepare, prepare), sdk.at_once) as member,

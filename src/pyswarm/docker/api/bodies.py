@@ -107,14 +107,14 @@ class _Bytes(JsonType):
     def convert(self, value: Any, where: str) -> Any:
         if type(value) is not str:
             self.reject(value, where)
-        plain = value.replace("\r", "").replace("\n", "")
+        encoded = value.replace("\r", "").replace("\n", "")
         try:
-            data = binascii.a2b_base64(plain, strict_mode=True)
-            if len(plain) % 4 == 0:  # Python ignores surplus padding
+            data = binascii.a2b_base64(encoded, strict_mode=True)
+            if len(encoded) % 4 == 0:  # Python ignores surplus padding
                 return data
         except ValueError:
             pass
-        position = gojson.base64_error_position(plain)
+        position = gojson.base64_error_position(encoded)
         raise WrongType(f"illegal base64 data at input byte {position}")
 
 
@@ -182,12 +182,12 @@ class Struct(JsonType):
         if type(value) is not dict:
             self.reject(value, where)
         path = where.partition(".")[2]
-        before = f"{self._short_name}.{path}." if path else f"{self._short_name}."
+        prefix = f"{self._short_name}.{path}." if path else f"{self._short_name}."
         converted: dict[str, Any] = {}
         for key, item in value.items():
             name = key if key in self.fields else self._fields_by_lower_name.get(key.lower())
             if name is not None and item is not None:
-                converted[name] = self.fields[name].convert(item, before + name)
+                converted[name] = self.fields[name].convert(item, prefix + name)
         return converted
 
 

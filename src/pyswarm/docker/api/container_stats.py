@@ -14,7 +14,7 @@ from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.local import Container, UsageSample
 from pyswarm.docker.api.rendering import ZERO_TIME, format_time, nanoseconds
 
-_BLOCKS = (
+_BLOCK_IO_FIELDS = (
     *("io_service_bytes_recursive", "io_serviced_recursive", "io_queue_recursive"),
     *("io_service_time_recursive", "io_wait_time_recursive", "io_merged_recursive"),
     *("io_time_recursive", "sectors_recursive"),
@@ -24,7 +24,8 @@ _BLOCKS = (
 def show_usage(
     container: Container, facts: HostInfo, before: UsageSample | None, now: UsageSample | None
 ) -> dict[str, Any]:
-    """Return one answer of the stream. Without ``now``, the container does not run: all is zero."""
+    """Return one item of the stream. If ``now`` is None, the container is not running, and all
+    values are zero."""
     spec = container.task.spec
     limit = spec.resources.limits.memory_bytes or facts.memory
     pids = spec.resources.limits.pids or (spec.container or NO_CONTAINER).pids_limit
@@ -36,7 +37,7 @@ def show_usage(
         "read": ZERO_TIME if now is None else format_time(now.at),
         "preread": ZERO_TIME if before is None else format_time(before.at),
         "pids_stats": processes,
-        "blkio_stats": dict.fromkeys(_BLOCKS),
+        "blkio_stats": dict.fromkeys(_BLOCK_IO_FIELDS),
         "num_procs": 0,
         "storage_stats": {},
         "cpu_stats": _cpu(now, facts),
@@ -47,11 +48,14 @@ def show_usage(
     }
 
 
-def _cpu(sample: UsageSample | None, facts: HostInfo) -> dict[str, Any]:
+def _cpu(sample: UsageSample | None, host_info: HostInfo) -> dict[str, Any]:
     used = 0 if sample is None else nanoseconds(sample.cpu_seconds)
     host = {}
     if sample is not None:
-        host = {"system_cpu_usage": nanoseconds(sample.host_cpu_seconds), "online_cpus": facts.cpus}
+        host = {
+            "system_cpu_usage": nanoseconds(sample.host_cpu_seconds),
+            "online_cpus": host_info.cpus,
+        }
     return {
         "cpu_usage": {"total_usage": used, "usage_in_kernelmode": 0, "usage_in_usermode": used},
         **host,

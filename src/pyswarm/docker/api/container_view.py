@@ -36,7 +36,7 @@ def state_of(container: Container) -> str:
 def labels_of(container: Container) -> dict[str, str]:
     """Return the container's labels, and those by which Docker identifies its task."""
     task, spec = container.task, container.task.spec.container or NO_CONTAINER
-    swarm = {
+    swarm_labels = {
         "node.id": container.node_id,
         "service.id": task.service_id,
         "service.name": task.service_name,
@@ -44,7 +44,7 @@ def labels_of(container: Container) -> dict[str, str]:
         "task.id": task.id,
         "task.name": task.name,
     }
-    labels = {**spec.labels, **{LABELS + key: text for key, text in swarm.items()}}
+    labels = {**spec.labels, **{LABELS + key: value for key, value in swarm_labels.items()}}
     return dict(sorted(labels.items()))
 
 
@@ -66,7 +66,7 @@ def endpoint_id(*parts: str) -> str:
     return hashlib.sha256(" ".join(parts).encode()).hexdigest()
 
 
-# -- in a list
+# -- listing
 
 
 def container_row(container: Container, networks: Names, now: float) -> dict[str, Any]:
@@ -148,7 +148,7 @@ def _pluralize(count: int, unit: str) -> str:
     return f"{count} {unit}" + ("s" if count != 1 else "")
 
 
-# -- in full
+# -- inspection
 
 
 def container_details(container: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
@@ -329,11 +329,11 @@ def _exposed_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
 
 
 def _published_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
-    shown: dict[str, Any] = {}
+    bindings: dict[str, Any] = {}
     for port in ports:
-        bound = {"HostIp": "0.0.0.0", "HostPort": str(port.published_port)}
-        shown.setdefault(f"{port.target_port}/{port.protocol}", []).append(bound)
-    return shown
+        binding = {"HostIp": "0.0.0.0", "HostPort": str(port.published_port)}
+        bindings.setdefault(f"{port.target_port}/{port.protocol}", []).append(binding)
+    return bindings
 
 
 def _show_networks(container: Container, names: Names) -> dict[str, Any]:

@@ -80,12 +80,12 @@ def find_container(reference: str) -> Generator[Any, Any, Container]:
     for container in local_state.all:
         if reference in (container.id, container.task.id) or name == container.task.name:
             return container
-    begun = [one for one in local_state.all if one.id.startswith(reference)]
-    if len(begun) > 1:
+    matches = [container for container in local_state.all if container.id.startswith(reference)]
+    if len(matches) > 1:
         raise Refused(400, f"multiple IDs found with provided prefix: {reference}")
-    if not begun:
+    if not matches:
         raise Refused(404, f"No such container: {reference}")
-    return begun[0]
+    return matches[0]
 
 
 def check_running(container: Container, request: HttpRequest) -> None:
@@ -118,12 +118,12 @@ def list_containers(request: HttpRequest) -> Conversation:
     _check_filters(request, filters)
     local_state: Containers = yield LocalOperation("containers")
     networks = yield from _network_names()
-    used_filters = {"status", "exited", "before", "since"}.intersection(filters)
-    everything = is_true(request.param("all")) or bool(used_filters)
+    state_filters = {"status", "exited", "before", "since"}.intersection(filters)
+    includes_ended = is_true(request.param("all")) or bool(state_filters)
     chosen = [
         container
         for container in _filter_by_position(local_state.all, filters)
-        if (everything or state_of(container) == "running")
+        if (includes_ended or state_of(container) == "running")
         and _matches_filters(container, filters, networks)
     ]
     limit = request.param("limit")
@@ -200,7 +200,7 @@ _FILTER_PREDICATES: Mapping[str, Callable[[Container, str], bool]] = {
         value in (_image(container), _image(container).rpartition(":")[0])
     ),
     "volume": lambda container, value: any(
-        value in (m.source, m.target) for m in _mounts(container)
+        value in (mount.source, mount.target) for mount in _mounts(container)
     ),
     "is-task": lambda container, value: is_true(value),
     "publish": lambda container, value: _has_port(
@@ -232,14 +232,14 @@ def _matches_filters(container: Container, filters: Filters, networks: Names) ->
     return has_labels(labels_of(container), filters.get("label", ()))
 
 
-def _image(one: Container) -> str:
-    container = one.task.spec.container
-    return image_of(container) if container is not None else ""
+def _image(container: Container) -> str:
+    spec = container.task.spec.container
+    return image_of(spec) if spec is not None else ""
 
 
-def _mounts(one: Container) -> Sequence[Any]:
-    container = one.task.spec.container
-    return container.mounts if container is not None else ()
+def _mounts(container: Container) -> Sequence[Any]:
+    spec = container.task.spec.container
+    return spec.mounts if spec is not None else ()
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
@@ -253,11 +253,11 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 
 def read_logs(request: HttpRequest, reference: str) -> Conversation:
     check_streams(request)
-    one = yield from find_container(reference)
-    _check_log(one)
-    container = one.task.spec.container
-    source = ReadLocalLogs(one.task.id, log_options(request))
-    return log_response(request, source, tty=container is not None and container.tty)
+    container = yield from find_container(reference)
+    _check_log(container)
+    spec = container.task.spec.container
+    source = ReadLocalLogs(container.task.id, log_options(request))
+    return log_response(request, source, tty=spec is not None and spec.tty)
 
 
 def _check_log(container: Container) -> None:
@@ -267,18 +267,18 @@ def _check_log(container: Container) -> None:
 
 def attach(request: HttpRequest, reference: str) -> Conversation:
     """Stream a task's output over the connection itself; with ``logs``, earlier output too."""
-    one = yield from find_container(reference)
+    container = yield from find_container(reference)
     if is_true(request.param("logs")):
-        _check_log(one)
+        _check_log(container)
     options = ContainerLogOptions(
         stdout=is_true(request.param("stdout")),
         stderr=is_true(request.param("stderr")),
         follow=is_true(request.param("stream")),
         tail=None if is_true(request.param("logs")) else 0,
     )
-    container = one.task.spec.container
-    tty = container is not None and container.tty
-    return attach_response(request, ReadLocalLogs(one.task.id, options), tty=tty)
+    spec = container.task.spec.container
+    tty = spec is not None and spec.tty
+    return attach_response(request, ReadLocalLogs(container.task.id, options), tty=tty)
 
 
 def top(request: HttpRequest, reference: str) -> Conversation:
@@ -299,18 +299,18 @@ PID_TITLE_PATTERN = re.compile(r"\S*=\s*PID\S*")
 
 
 def usage(request: HttpRequest, reference: str) -> Conversation:
-    """Stream a container's resource usage. A single answer includes an earlier sample to compare
-    with, unless the client wants none."""
+    """Stream a container's resource usage. A non-streaming response includes an earlier sample to
+    compare with, unless the client asks for ``one-shot``."""
     container = yield from find_container(reference)
     is_stream, one_shot = is_true(request.param("stream", "1")), is_true(request.param("one-shot"))
     if is_stream and one_shot:
         raise Refused(400, "cannot have stream=true and one-shot=true")
-    facts: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield HostOperation("facts")
     if state_of(container) != "running":
-        return json_response(show_usage(container, facts, None, None))
+        return json_response(show_usage(container, host_info, None, None))
 
     def encode(pair: tuple[UsageSample | None, UsageSample | None]) -> bytes:
-        return document(show_usage(container, facts, *pair))
+        return document(show_usage(container, host_info, *pair))
 
     once = not is_stream
     return Streamed(WatchUsage(container.task.id, once, is_primed=once and not one_shot), encode)
@@ -322,15 +322,15 @@ def usage(request: HttpRequest, reference: str) -> Conversation:
 def kill(request: HttpRequest, reference: str) -> Conversation:
     """Send a signal to a container; by default, end it at once."""
     is_legacy, signal = is_legacy_version(request.version), request.param("signal")
-    cannot = f"{'C' if is_legacy else 'c'}annot kill container: {reference}: "
+    prefix = f"{'C' if is_legacy else 'c'}annot kill container: {reference}: "
     try:
         container = yield from find_container(reference)
         check_running(container, request)
         yield LocalOperation("signal", (container.task.id, signal))
     except Refused as refused:
-        raise Refused(refused.status, cannot + refused.message) from None
+        raise Refused(refused.status, prefix + refused.message) from None
     except InvalidArgument as unknown:  # an unknown signal
-        text = f"Invalid signal: {signal}" if is_legacy else cannot + unknown.message
+        text = f"Invalid signal: {signal}" if is_legacy else prefix + unknown.message
         raise Refused(400, text) from None
     return Response(204)
 
@@ -404,7 +404,7 @@ ROUTES: tuple[Route, ...] = (
     Route("POST", "/containers/{id}/wait", wait_for_exit),
     Route("DELETE", "/containers/{id}", remove),
     *(
-        Route(method, f"/containers/{{id}}/{verb}", refuse_operation)
-        for method, verb in (task.split() for task in NOT_FOR_TASKS)
+        Route(method, f"/containers/{{id}}/{action}", refuse_operation)
+        for method, action in (route.split() for route in NOT_FOR_TASKS)
     ),
 )

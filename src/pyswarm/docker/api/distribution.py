@@ -27,7 +27,7 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
     except InvalidArgument:
         raise Refused(400, _reference_error(name)) from None
     try:
-        found: ImageDescriptor = yield ResolveImage(
+        image: ImageDescriptor = yield ResolveImage(
             name, request.headers.get("x-registry-auth", "")
         )
     except NotFound:
@@ -36,16 +36,14 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
         # Docker answers this way, whatever the registry returned.
         raise Refused(500, error.message) from None
     platforms = [
-        {"architecture": platform.architecture, "os": platform.os} for platform in found.platforms
+        {"architecture": platform.architecture, "os": platform.os} for platform in image.platforms
     ]
-    descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size}
+    descriptor = {"mediaType": image.media_type, "digest": image.digest, "size": image.size}
     return json_response({"Descriptor": descriptor, "Platforms": platforms})
 
 
 def _reference_error(name: str) -> str:
     reason = "invalid reference format"
-    if name != name.lower() and " " not in name.lower().strip():
-        return f"{reason}: repository name must be lowercase"
     return f"{reason}: repository name must be lowercase" if name != name.lower() else reason
 
 
@@ -93,8 +91,8 @@ def _server(address: str) -> str:
     """Return host and port of a registry's address, without scheme and path; "" for Docker Hub."""
     url = address if SCHEME.match(address) else f"https://{address}"
     host = SCHEME.sub("", url).partition("/")[0].partition("?")[0]
-    wrong = INVALID_HOST_CHARACTER.search(host)
-    reason = f"invalid character {json.dumps(wrong[0])} in host name" if wrong else ""
+    invalid = INVALID_HOST_CHARACTER.search(host)
+    reason = f"invalid character {json.dumps(invalid[0])} in host name" if invalid else ""
     try:
         urlsplit(f"//{host}").port  # noqa: B018 - raises ValueError for an invalid port
     except ValueError:

@@ -78,8 +78,8 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
     for kind, status in _STATUS_BY_CLASS.items():
         if isinstance(error, kind):
             return status, docker_wording(error.message)
-    if (named := _STATUS_BY_CLASS_NAME.get(type(error).__name__)) is not None:
-        return named, error.message
+    if (class_status := _STATUS_BY_CLASS_NAME.get(type(error).__name__)) is not None:
+        return class_status, error.message
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
     if isinstance(error, Unavailable) and "managers" in error.details:

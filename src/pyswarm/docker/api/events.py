@@ -62,7 +62,7 @@ def _time_of(request: HttpRequest, name: str) -> float | None:
 
 
 def encode(wanted: Filters, commit: Commit) -> bytes:
-    """Encode the events of one commit that match the filters, one in each line."""
+    """Encode the events of one commit that match the filters, one per line."""
     all_events = (event_of(commit, change) for change in commit.changes)
     return b"".join(document(event) for event in all_events if matches(event, wanted))
 
@@ -96,11 +96,11 @@ def _name(obj: Any) -> str:
 def _service_changes(old: Service, new: Service) -> AttributeChange:
     if (before := _image(old)) != (after := _image(new)):
         yield "image", before, after
-    if (count := _replicas(old)) != (wanted := _replicas(new)) and count and wanted:
-        yield "replicas", count, wanted
-    state, now = _update_state(old), _update_state(new)
-    if state != now and now:
-        yield "updatestate", state, now
+    if (old_count := _replicas(old)) != (new_count := _replicas(new)) and old_count and new_count:
+        yield "replicas", old_count, new_count
+    old_state, new_state = _update_state(old), _update_state(new)
+    if old_state != new_state and new_state:
+        yield "updatestate", old_state, new_state
 
 
 def _image(service: Service) -> str:
@@ -131,7 +131,7 @@ _DIFF_FUNCTIONS: Mapping[str, Any] = {"service": _service_changes, "node": _node
 
 
 def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
-    """Whether an event meets every filter: names and ids by their beginning, the rest exactly."""
+    """Whether an event meets every filter: names and ids by prefix, the rest exactly."""
     actor = event["Actor"]
     for name, values in wanted.items():
         if name == "type" and event["Type"] not in values:

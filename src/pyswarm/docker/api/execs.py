@@ -136,10 +136,10 @@ def _find(id: str) -> Generator[Any, Any, Exec]:
 
 def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
-    known = yield from _find(id)
+    execution = yield from _find(id)
     local_state: Containers = yield LocalOperation("containers")
     container = next(
-        (container for container in local_state.all if container.task.id == known.task_id), None
+        (container for container in local_state.all if container.task.id == execution.task_id), None
     )
     if container is None:
         raise Refused(404, f"No such container: {id}")

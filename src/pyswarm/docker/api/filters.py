@@ -1,7 +1,7 @@
 """The query parameter ``filters`` of a list: a JSON object from a filter's name to its values.
 
 The form is ``{"name": ["a", "b"]}``, or ``{"name": {"a": true}}`` from older clients. An object
-must match every filter, and one value of each; of labels, it must match all values.
+must match at least one value of every filter, and all values of the ``label`` filter.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def filters_of(
 
 
 def _parse_filters(value: Any) -> dict[str, tuple[str, ...]]:
-    """Parse the filters in either form; all of a request must have the same one."""
+    """Parse the filters in either form. One request cannot mix the two."""
     if value is None:
         return {}
     if isinstance(value, dict):
@@ -92,7 +92,7 @@ def has_labels(labels: Mapping[str, str], wanted: Sequence[str]) -> bool:
     return True
 
 
-# -- regular expressions ---------------------------------------------------------------------------
+# -- regular expressions
 
 # A client must not be able to block the node with a pattern. Docker uses Go's expressions, which
 # take linear time. Python's may take exponential time, so only a few repetitions are allowed, and

@@ -42,15 +42,15 @@ def kind_of(value: Any) -> str:
 def base64_error_position(text: str) -> int:
     """Return the position at which Go's decoder fails in malformed base64, without line ends."""
     match = re.match(r"[A-Za-z0-9+/]*", text)
-    good = match.end() if match is not None else 0
-    begun = good % 4
-    if good == len(text):
-        return good - begun
-    if text[good] != "=" or begun < 2:
-        return good
-    if begun == 3 or text[good + 1 :] == "":
-        return good + 1
-    return good + 2 if text[good + 1] == "=" else good
+    valid_length = match.end() if match is not None else 0
+    partial_group = valid_length % 4
+    if valid_length == len(text):
+        return valid_length - partial_group
+    if text[valid_length] != "=" or partial_group < 2:
+        return valid_length
+    if partial_group == 3 or text[valid_length + 1 :] == "":
+        return valid_length + 1
+    return valid_length + 2 if text[valid_length + 1] == "=" else valid_length
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -69,8 +69,8 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 def parse(data: bytes) -> tuple[Any, int]:
-    """Parse the first value of a JSON document; returns it with the position after it and any
-    blanks.
+    """Parse the first value of a JSON document. Return it, and the position after it and any
+    trailing white space.
 
     As in Go, invalid bytes and escapes become U+FFFD. Raises :class:`BadJson`.
     """
@@ -152,8 +152,8 @@ def _error_message(text: str) -> str:
     """Return Go's message for input that is not JSON."""
     try:
         _Reader(text).value()
-    except _GoError as found:
-        return str(found)
+    except _GoError as error:
+        return str(error)
     return _EOF
 
 

@@ -36,23 +36,22 @@ def with_tag(name: str) -> str:
     return str(ImageReference.parse(name).tagged)
 
 
-def _find(reference: str, problem: str = "") -> Generator[Any, Any, tuple[str, Image]]:
-    """Find an image by id or name. The tag and digest of a known name are ignored. ``problem`` is
-    the prefix of the error message."""
+def _find(reference: str, error_prefix: str = "") -> Generator[Any, Any, tuple[str, Image]]:
+    """Find an image by id or name. The tag and digest of a known name are ignored."""
     known_images = yield from images()
     for name, image in known_images.items():
         id = image_id(name)
         if id == reference or (len(reference) >= 12 and id.removeprefix(ID).startswith(reference)):
             return name, image
     try:
-        wanted = ImageReference.parse(reference)
+        parsed = ImageReference.parse(reference)
     except InvalidArgument as error:
-        raise Refused(400, f"{problem}{error.message}") from None
-    tagged = str(wanted.tagged)
-    for name in (tagged, with_tag(wanted.familiar_name)):
+        raise Refused(400, f"{error_prefix}{error.message}") from None
+    tagged = str(parsed.tagged)
+    for name in (tagged, with_tag(parsed.familiar_name)):
         if name in known_images:
             return tagged, known_images[name]
-    raise Refused(404, f"{problem}No such image: {tagged}")
+    raise Refused(404, f"{error_prefix}No such image: {tagged}")
 
 
 def list_images(request: HttpRequest) -> Conversation:
@@ -89,8 +88,8 @@ def image_row(name: str) -> dict[str, Any]:
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one image, with the defaults for its tasks."""
-    problem = f"no such image: {reference}: " if is_legacy_version(request.version) else ""
-    name, image = yield from _find(reference, problem)
+    error_prefix = f"no such image: {reference}: " if is_legacy_version(request.version) else ""
+    name, image = yield from _find(reference, error_prefix)
     config = {
         "User": image.user,
         "Env": [f"{key}={text}" for key, text in image.env.items()] or None,
@@ -139,12 +138,12 @@ def pull(request: HttpRequest) -> Conversation:
     except Refused as refused:
         if refused.status != 404:
             raise
-        wanted = ImageReference.parse(reference)
-        raise Refused(404, _pull_denied_message(wanted.familiar_name)) from None
-    wanted = ImageReference.parse(image_name)
+        parsed = ImageReference.parse(reference)
+        raise Refused(404, _pull_denied_message(parsed.familiar_name)) from None
+    parsed = ImageReference.parse(image_name)
     steps = [
-        {"status": f"Pulling from {wanted.path}", "id": wanted.tag or wanted.digest},
-        {"status": f"Digest: {wanted.digest or image_id(image_name)}"},
+        {"status": f"Pulling from {parsed.path}", "id": parsed.tag or parsed.digest},
+        {"status": f"Digest: {parsed.digest or image_id(image_name)}"},
         {"status": f"Status: Image is up to date for {image_name}"},
     ]
     return Response(200, b"".join(document(step) for step in steps))

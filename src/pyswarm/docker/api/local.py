@@ -58,7 +58,7 @@ class Containers:
 
 @attrs.frozen
 class AttachedNetworks:
-    """This node and its networks, as the leader last sent them; empty before."""
+    """This node and its networks, as the leader last sent them; empty until it has."""
 
     node: Node | None = None
     networks: tuple[Network, ...] = ()

@@ -140,8 +140,8 @@ def encoder(
     return encode
 
 
-def _frame(head: bytes, text: bytes) -> bytes:
-    return head + len(text).to_bytes(4, "big") + text
+def _frame(header: bytes, data: bytes) -> bytes:
+    return header + len(data).to_bytes(4, "big") + data
 
 
 def _missing_lines_message(end: LogsMissing) -> bytes:
@@ -152,9 +152,9 @@ def _source_details(line: Any) -> str:
     """Describe the source of a line; "" for a container's own log."""
     if not hasattr(line, "service_id"):
         return ""
-    words = {"node": line.node_id, "service": line.service_id, "task": line.task_id}
+    ids = {"node": line.node_id, "service": line.service_id, "task": line.task_id}
     return ",".join(
-        f"com.docker.swarm.{name}.id={quote_plus(value)}" for name, value in words.items()
+        f"com.docker.swarm.{name}.id={quote_plus(value)}" for name, value in ids.items()
     )
 
 

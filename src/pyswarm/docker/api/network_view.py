@@ -123,10 +123,12 @@ def _services(network: Network, reader: Reader) -> dict[str, Any]:
     services: dict[str, Any] = {}
     tasks = _running_tasks(network, reader.tasks_using_network(network.id))
     for service in reader.services():
-        local_tasks = [(task, address) for task, address in tasks if task.service_id == service.id]
-        if local_tasks:
+        service_tasks = [
+            (task, address) for task, address in tasks if task.service_id == service.id
+        ]
+        if service_tasks:
             services[service.spec.name] = _service(
-                service, local_tasks, network, reader, len(services)
+                service, service_tasks, network, reader, len(services)
             )
     return dict(sorted(services.items()))
 

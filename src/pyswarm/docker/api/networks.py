@@ -68,7 +68,7 @@ LOCAL: tuple[tuple[str, str], ...] = (
 )
 """The name and driver of the node-local networks of every engine."""
 
-LOCAL_ONLY = ("docker_gwbridge",)  # those that services cannot use
+LOCAL_ONLY = ("docker_gwbridge",)  # the node-local networks that services cannot use
 PREDEFINED = ("bridge", "host", "none")
 LOCAL_DRIVERS = ("bridge", "host", "null", "macvlan", "ipvlan")
 SWARM_DRIVERS = ("overlay",)
@@ -128,12 +128,12 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 
 
 def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
-    only_attached: AttachedNetworks = yield LocalOperation("networks")
+    attached: AttachedNetworks = yield LocalOperation("networks")
     containers: Containers = yield LocalOperation("containers")
-    tasks = [*(container.task for container in containers.all), *only_attached.attachments]
-    for network in only_attached.networks:
-        if network.id == network_id and only_attached.node is not None:
-            return fragment(show_network_on_worker(network, only_attached.node, tasks, version))
+    tasks = [*(container.task for container in containers.all), *attached.attachments]
+    for network in attached.networks:
+        if network.id == network_id and attached.node is not None:
+            return fragment(show_network_on_worker(network, attached.node, tasks, version))
     raise Refused(404, f"network {network_id} not found")
 
 
@@ -141,21 +141,24 @@ def _all_networks(
     version: ApiVersion, *, predefined: bool = False
 ) -> Generator[Any, Any, list[ListedNetwork]]:
     """Return the swarm's networks, as far as they are available, and the node-local ones.
-    ``predefined`` adds those by which a service requests one of these (``--network host``)."""
+
+    ``predefined`` adds the swarm-scoped placeholders through which a service requests a node-local
+    network (``--network host``).
+    """
     try:
-        swarm: list[ListedNetwork] = yield Read(_swarm_networks(version, predefined))
+        swarm_networks: list[ListedNetwork] = yield Read(_swarm_networks(version, predefined))
     except Unavailable:  # there is no leader
-        swarm = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
+        swarm_networks = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
     except SwarmError:  # this node is not a manager
-        on: AttachedNetworks = yield LocalOperation("networks")
-        swarm = [
+        attached: AttachedNetworks = yield LocalOperation("networks")
+        swarm_networks = [
             _listed_swarm_network(
                 network, is_used=True, json=fragment(show_attached_network_row(network, version))
             )
-            for network in on.networks
+            for network in attached.networks
         ]
     status: HostStatus = yield HostOperation("status")
-    return [*swarm, *_local_networks(status, version)]
+    return [*swarm_networks, *_local_networks(status, version)]
 
 
 def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: bool = False) -> Query:
@@ -387,15 +390,15 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
 def prune(request: HttpRequest) -> Conversation:
     """Remove all unused networks of the swarm except ``ingress``."""
     filters = filters_of(request, PRUNE_FILTERS)
-    facts: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield HostOperation("facts")
     is_legacy = is_legacy_version(request.version)
-    moments = (_parse_until(word, facts.now, is_legacy) for word in filters.get("until", ()))
-    until = min(moments, default=inf)
+    cutoffs = (_parse_until(word, host_info.now, is_legacy) for word in filters.get("until", ()))
+    until = min(cutoffs, default=inf)
     try:
         networks: list[Network] = yield Read(lambda reader, _: sorted_by_id(reader.networks()))
     except HostRefusal:
         networks = []  # a worker has no networks of its own
-    gone = []
+    removed = []
     for network in networks:
         if not _is_prunable(network, filters) or network.created_at > until:
             continue
@@ -403,8 +406,8 @@ def prune(request: HttpRequest) -> Conversation:
             yield Submit(RemoveNetwork(network.id))
         except FailedPrecondition:
             continue  # in use
-        gone.append(network.spec.name)
-    return json_response({"NetworksDeleted": gone or None})
+        removed.append(network.spec.name)
+    return json_response({"NetworksDeleted": removed or None})
 
 
 def _parse_until(text: str, now: float, is_legacy: bool) -> float:
@@ -451,15 +454,20 @@ NO_DISCONNECT = "operation is not permitted on swarm scoped networks"
 
 
 def _refuse_container(request: HttpRequest, reference: str, status: int, text: str) -> Conversation:
-    wanted = GoStruct(decode(request, NETWORK_CONNECT)).text("Container")
-    if not wanted and is_legacy_version(request.version):
+    container_reference = GoStruct(decode(request, NETWORK_CONNECT)).text("Container")
+    if not container_reference and is_legacy_version(request.version):
         raise Refused(400, 'invalid name or ID supplied: ""')
     _find_unique((yield from _all_networks(request.version)), reference)
-    only_attached: Containers = yield LocalOperation("containers")
+    containers: Containers = yield LocalOperation("containers")
     is_task = any(
-        wanted and wanted in (container.id, container.task.name) for container in only_attached.all
+        container_reference and container_reference in (container.id, container.task.name)
+        for container in containers.all
     )
-    raise Refused(status, text) if is_task else Refused(404, f"No such container: {wanted}")
+    raise (
+        Refused(status, text)
+        if is_task
+        else Refused(404, f"No such container: {container_reference}")
+    )
 
 
 ROUTES: tuple[Route, ...] = (

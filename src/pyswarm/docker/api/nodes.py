@@ -46,9 +46,9 @@ def list_nodes(request: HttpRequest) -> Conversation:
     return Response(200, (yield Read(question)))
 
 
-def _check_enum_filter(filters: Filters, name: str, words: type[Role] | type[Membership]) -> None:
+def _check_enum_filter(filters: Filters, name: str, enum: type[Role] | type[Membership]) -> None:
     for word in filters.get(name, ()):
-        if word.lower() not in map(str, words):
+        if word.lower() not in map(str, enum):
             raise Refused(500, f"Invalid {name} filter: '{word}'")
 
 

@@ -134,7 +134,7 @@ def _render_config(config: Config) -> Generator[Any, Any, bytes]:
 
 
 def _seal_payload(data: bytes) -> Generator[Any, Any, Sealed | None]:
-    """Decode the payload; the managers refuse a missing one."""
+    """Seal the payload. An empty one becomes None, which the managers refuse."""
     return (yield SealPayload(data)) if data else None
 
 
@@ -151,14 +151,14 @@ def _select_matching(reader: Reader, kind: Kind, filters: Filters) -> Sequence[A
 def _matches_name(obj: Secret | Config, filters: Filters) -> bool:
     """Whether an id, a name or a name prefix matches, ignoring case. In Docker, only secrets and
     configs are looked up like this."""
-    ids, names, starts = (filters.get(key, ()) for key in ("id", "names", "name"))
-    if not ids and not names and not starts:
+    ids, names, prefixes = (filters.get(key, ()) for key in ("id", "names", "name"))
+    if not ids and not names and not prefixes:
         return True
     name = obj.spec.name.lower()
     return (
         obj.id.startswith(ids)
         or name in map(str.lower, names)
-        or name.startswith(tuple(map(str.lower, starts)))
+        or name.startswith(tuple(map(str.lower, prefixes)))
     )
 
 
@@ -197,10 +197,10 @@ def create(kind: Kind, request: HttpRequest) -> Conversation:
     payload = yield from _seal_payload(body.data("Data"))
     if spec.driver is not None:
         yield from _check_driver(spec.driver)
-    known = yield from _find_version(spec, payload)
-    if known is not None:
-        yield Submit(form.update(known.id, known.version, spec.labels, spec.name))
-        return created_response(known.id)
+    existing = yield from _find_version(spec, payload)
+    if existing is not None:
+        yield Submit(form.update(existing.id, existing.version, spec.labels, spec.name))
+        return created_response(existing.id)
     created = yield Submit(form.create(spec, payload))
     return created_response(created.id)
 
@@ -238,12 +238,12 @@ def remove(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     return NO_CONTENT
 
 
-def _routes(kind: Kind, listing: Handler, inspecting: Handler) -> tuple[Route, ...]:
+def _routes(kind: Kind, list_handler: Handler, inspect_handler: Handler) -> tuple[Route, ...]:
     path = f"/{kind}s"
     return (
-        Route("GET", path, listing),
+        Route("GET", path, list_handler),
         Route("POST", f"{path}/create", partial(create, kind)),
-        Route("GET", f"{path}/{{id}}", inspecting),
+        Route("GET", f"{path}/{{id}}", inspect_handler),
         Route("POST", f"{path}/{{id}}/update", partial(update, kind)),
         Route("DELETE", f"{path}/{{id}}", partial(remove, kind)),
     )

@@ -25,7 +25,7 @@ _dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circu
 
 
 def fragment(value: Any) -> bytes:
-    """Encode a JSON value without blanks, with keys in the given order."""
+    """Encode a JSON value without white space, with keys in the given order."""
     text = _dumps(value)
     if "\u2028" in text or "\u2029" in text:
         text = text.replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")

@@ -107,12 +107,12 @@ class Router:
             assert (route.method, route.pattern) not in self._exact, f"two routes {route.pattern}"
             self._exact[route.method, route.pattern] = route
             return
-        text, end = "", 0
-        for part in PARAMETER.finditer(route.pattern):
-            text += re.escape(route.pattern[end : part.start()])
-            text += "(.+)" if part[2] else "([^/]+)"
-            end = part.end()
-        expression = re.compile(text + re.escape(route.pattern[end:]))
+        regex, end = "", 0
+        for parameter in PARAMETER.finditer(route.pattern):
+            regex += re.escape(route.pattern[end : parameter.start()])
+            regex += "(.+)" if parameter[2] else "([^/]+)"
+            end = parameter.end()
+        expression = re.compile(regex + re.escape(route.pattern[end:]))
         patterns = self._patterns.setdefault((route.method, _first_segment(route.pattern)), [])
         patterns.append(_Pattern(expression, route))
 
@@ -150,8 +150,8 @@ def request_of(
 
     Raises ``Refused`` for an unsupported version, or a query with too many fields.
     """
-    read = _parse_target_cached if len(target) <= CACHED_TARGET_LENGTH_MAX else _parse_target
-    path, version, query = read(target)
+    parse = _parse_target_cached if len(target) <= CACHED_TARGET_LENGTH_MAX else _parse_target
+    path, version, query = parse(target)
     return HttpRequest(method, path, version, query, headers, body)
 
 

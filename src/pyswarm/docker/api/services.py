@@ -119,7 +119,7 @@ def _convert_spec(
 ) -> ServiceSpec:
     """Resolve the spec's networks to ids, with errors in the engine's order.
 
-    This runs within a query, so that a worker reports that it is one before it checks the spec.
+    This runs within a query, so that a worker reports "not a manager" before any error in the spec.
     """
     ids = [_network_id(reader, live, target) for target in targets]
     spec = service_spec_of(body)
@@ -147,14 +147,14 @@ def _network_id(reader: Reader, live: LiveState, target: str) -> str:
             "swarm can be used, such as those created with the overlay driver.",
         )
     try:
-        found_id: str = find(reader, live, "network", target).id
+        network_id: str = find(reader, live, "network", target).id
     except Refused as refused:
         if target == "none":
-            where = "could not find the corresponding predefined swarm network: "
-            raise Refused(404, where + refused.message) from None
+            prefix = "could not find the corresponding predefined swarm network: "
+            raise Refused(404, prefix + refused.message) from None
         # The engine's error for this look-up has no category.
         raise Refused(500, refused.message) from None
-    return found_id
+    return network_id
 
 
 def _prepare_spec(
@@ -165,9 +165,9 @@ def _prepare_spec(
     Images are not pinned: since API 1.30, clients do that.
     """
     if auth := request.headers.get(AUTH_HEADER, ""):
-        known = current.spec if current is not None else None
-        ready: Prepared = yield PrepareSpec(spec, current=known, auth=auth)
-        return ready
+        current_spec = current.spec if current is not None else None
+        prepared: Prepared = yield PrepareSpec(spec, current=current_spec, auth=auth)
+        return prepared
     return spec, ()
 
 

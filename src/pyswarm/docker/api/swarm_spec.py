@@ -72,7 +72,7 @@ def spec_from(body: dict[str, Any]) -> SwarmSpec:
     )
 
 
-_NUMBERS = {
+_NUMERIC_SETTINGS = {
     "task_history_retention_limit": ("Orchestration", "TaskHistoryRetentionLimit"),
     "heartbeat_period": ("Dispatcher", "HeartbeatPeriod"),
     "ca.node_cert_expiry": ("CAConfig", "NodeCertExpiry"),
@@ -89,7 +89,7 @@ def given_settings(body: dict[str, Any]) -> tuple[str, ...]:
     """Return the names of the numeric settings that a decoded body sets."""
     return tuple(
         name
-        for name, (part, key) in _NUMBERS.items()
+        for name, (part, key) in _NUMERIC_SETTINGS.items()
         if (value := body.get(part, {}).get(key)) or (value == 0 and key in _POINTERS)
     )
 

@@ -58,9 +58,9 @@ def _swarm_header(status: HostStatus) -> str:
 
 def version(request: HttpRequest) -> Conversation:
     """Describe this engine and the API versions that it supports."""
-    facts: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield HostOperation("facts")
     newest = format_version(MAX_VERSION)
-    architecture, _ = parse_architecture(facts.architecture)
+    architecture, _ = parse_architecture(host_info.architecture)
     details = {
         "ApiVersion": newest,
         "Arch": architecture,
@@ -68,23 +68,23 @@ def version(request: HttpRequest) -> Conversation:
         "Experimental": "false",
         "GitCommit": "",
         "GoVersion": "",
-        "KernelVersion": facts.kernel,
+        "KernelVersion": host_info.kernel,
         "MinAPIVersion": format_version(MIN_VERSION),
         "Os": "linux",
     }
-    engine = {"Name": "Engine", "Version": facts.version, "Details": details}
+    engine = {"Name": "Engine", "Version": host_info.version, "Details": details}
     return json_response(
         {
             "Platform": {"Name": ENGINE},
             "Components": [engine],
-            "Version": facts.version,
+            "Version": host_info.version,
             "ApiVersion": newest,
             "MinAPIVersion": format_version(MIN_VERSION),
             "GitCommit": "",
             "GoVersion": "",
             "Os": "linux",
             "Arch": architecture,
-            "KernelVersion": facts.kernel,
+            "KernelVersion": host_info.kernel,
             "BuildTime": "",
         }
     )
@@ -95,7 +95,7 @@ def version(request: HttpRequest) -> Conversation:
 
 def info(request: HttpRequest) -> Conversation:
     """Describe the host and its state in a swarm."""
-    facts: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield HostOperation("facts")
     status: HostStatus = yield HostOperation("status")
     swarm = _node_info(status)
     if status.state is HostState.ACTIVE and status.control_available:
@@ -103,20 +103,22 @@ def info(request: HttpRequest) -> Conversation:
             swarm.update((yield Read(_cluster_info, stale=True)))
         except SwarmError as error:
             swarm["Error"] = status_and_text(error, relayed=True)[1]
-    after = {"LiveRestoreEnabled": facts.live_restore, **_FIELDS_AFTER_SWARM}
-    return json_response({**_fields_before_swarm(facts), "Swarm": swarm, **after})
+    after = {"LiveRestoreEnabled": host_info.live_restore, **_FIELDS_AFTER_SWARM}
+    return json_response({**_fields_before_swarm(host_info), "Swarm": swarm, **after})
 
 
 def _node_info(status: HostStatus) -> dict[str, Any]:
     managers = status.remote_managers
-    known = None if managers is None else [{"NodeID": m.node_id, "Addr": m.addr} for m in managers]
+    remote_managers = (
+        None if managers is None else [{"NodeID": m.node_id, "Addr": m.addr} for m in managers]
+    )
     return {
         "NodeID": status.node_id,
         "NodeAddr": status.node_addr,
         "LocalNodeState": str(status.state),
         "ControlAvailable": status.control_available,
         "Error": docker_wording(status.error),
-        "RemoteManagers": known,
+        "RemoteManagers": remote_managers,
     }
 
 
@@ -125,61 +127,61 @@ def _cluster_info(store: Reader, live: LiveState) -> Mapping[str, Any]:
     if not live.leader_id or not store.has_swarm:
         return {"Error": live.no_leader} if store.has_swarm else {}
     managers = sum(1 for node in store.nodes() if node.manager is not None or node.left_seat)
-    found: dict[str, Any] = {"Nodes": store.count("node"), "Managers": managers}
-    found["Cluster"] = swarm_json(store.swarm)
+    fields: dict[str, Any] = {"Nodes": store.count("node"), "Managers": managers}
+    fields["Cluster"] = swarm_json(store.swarm)
     if managers == 2:
-        found["Warnings"] = [TWO_MANAGERS]
-    return found
+        fields["Warnings"] = [TWO_MANAGERS]
+    return fields
 
 
-def _fields_before_swarm(facts: HostInfo) -> dict[str, Any]:
+def _fields_before_swarm(host_info: HostInfo) -> dict[str, Any]:
     """Return the part of ``info`` before that of the swarm, in Docker's order."""
     return {
-        "ID": facts.engine_id,
-        "Containers": facts.running + facts.stopped,
-        "ContainersRunning": facts.running,
+        "ID": host_info.engine_id,
+        "Containers": host_info.running + host_info.stopped,
+        "ContainersRunning": host_info.running,
         "ContainersPaused": 0,
-        "ContainersStopped": facts.stopped,
-        "Images": facts.images,
+        "ContainersStopped": host_info.stopped,
+        "Images": host_info.images,
         "Driver": ENGINE,
         "DriverStatus": [],
-        "Plugins": {kind: _drivers(facts, kind) for kind in PLUGIN_KINDS},
+        "Plugins": {kind: _drivers(host_info, kind) for kind in PLUGIN_KINDS},
         **dict.fromkeys(_CAPABILITY_FLAGS, True),
         "Debug": False,
-        "NFd": facts.open_files,
+        "NFd": host_info.open_files,
         "OomKillDisable": True,
-        "NGoroutines": facts.tasks,
-        "SystemTime": format_time(facts.now),
+        "NGoroutines": host_info.tasks,
+        "SystemTime": format_time(host_info.now),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
-        "CgroupVersion": facts.cgroup_version,
+        "CgroupVersion": host_info.cgroup_version,
         "NEventsListener": 0,
-        "KernelVersion": facts.kernel,
-        "OperatingSystem": facts.operating_system,
-        "OSVersion": facts.os_version,
+        "KernelVersion": host_info.kernel,
+        "OperatingSystem": host_info.operating_system,
+        "OSVersion": host_info.os_version,
         "OSType": "linux",
-        "Architecture": facts.architecture,
+        "Architecture": host_info.architecture,
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": _REGISTRIES,
-        "NCPU": facts.cpus,
-        "MemTotal": facts.memory,
-        "GenericResources": generic_resources(facts.generic_resources),
-        "DockerRootDir": facts.root_dir,
+        "NCPU": host_info.cpus,
+        "MemTotal": host_info.memory,
+        "GenericResources": generic_resources(host_info.generic_resources),
+        "DockerRootDir": host_info.root_dir,
         "HttpProxy": "",
         "HttpsProxy": "",
         "NoProxy": "",
-        "Name": facts.name,
-        "Labels": list(facts.labels),
+        "Name": host_info.name,
+        "Labels": list(host_info.labels),
         "ExperimentalBuild": False,
-        "ServerVersion": facts.version,
+        "ServerVersion": host_info.version,
         "Runtimes": {ENGINE: {"path": ENGINE}},
         "DefaultRuntime": ENGINE,
     }
 
 
-def _drivers(facts: HostInfo, kind: str) -> list[str] | None:
-    """Return the node's plugins of a kind, from its description; None for no list at all."""
-    return sorted(plugin.name for plugin in facts.plugins if plugin.type == kind) or None
+def _drivers(host_info: HostInfo, kind: str) -> list[str] | None:
+    """Return the node's plugins of a kind, from its description, or None if it has none."""
+    return sorted(plugin.name for plugin in host_info.plugins if plugin.type == kind) or None
 
 
 _CAPABILITY_FLAGS = (

@@ -76,13 +76,13 @@ def _resolve_ids(reader: Reader, live: LiveState, filters: Filters, kind: str) -
 
 def _candidates(reader: Reader, services: list[str], nodes: list[str]) -> Iterable[Task]:
     """Return the tasks to filter, as few as the indexes allow."""
-    look: Callable[[str], list[Task]] = reader.tasks_of_service
-    chosen = services
+    tasks_of: Callable[[str], list[Task]] = reader.tasks_of_service
+    ids = services
     if nodes and not services:
-        look, chosen = reader.tasks_of_node, nodes
-    if not chosen:
+        tasks_of, ids = reader.tasks_of_node, nodes
+    if not ids:
         return reader.tasks()
-    return [task for one in dict.fromkeys(chosen) for task in look(one)]
+    return [task for id in dict.fromkeys(ids) for task in tasks_of(id)]
 
 
 def _matches_filters(task: Task, filters: Filters) -> bool:

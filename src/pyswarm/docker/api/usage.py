@@ -57,7 +57,7 @@ def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
         kind: str, is_active: Callable[[Any], Any], size: Callable[[Any], int | None]
     ) -> dict[str, Any]:
         listed: Sequence[Any] = usage.get(kind) or ()
-        sizes = [(bool(is_active(image)), max(size(image) or 0, 0)) for image in listed]
+        sizes = [(bool(is_active(item)), max(size(item) or 0, 0)) for item in listed]
         return {
             "ActiveCount": sum(active for active, _ in sizes),
             "TotalCount": len(sizes),
@@ -66,14 +66,14 @@ def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:
             **({"Items": listed} if verbose else {}),
         }
 
-    of_images = summary(
+    image_summary = summary(
         "Images",
         lambda item: item.get("Containers"),
         lambda item: item.get("Size", 0) - max(item.get("SharedSize", 0), 0),
     )
     return {
         **usage,
-        "ImageUsage": {**of_images, "TotalSize": usage.get("LayersSize") or 0},
+        "ImageUsage": {**image_summary, "TotalSize": usage.get("LayersSize") or 0},
         "ContainerUsage": summary(
             "Containers",
             lambda item: item.get("State") in ("running", "paused", "restarting"),

@@ -115,21 +115,21 @@ def remove(request: HttpRequest, name: str) -> Conversation:
 def prune(request: HttpRequest) -> Conversation:
     """Delete all unused volumes."""
     filters = filters_of(request, PRUNE_FILTERS)
-    named = any(is_true(value) for value in filters.get("all", ()))
-    named = named or request.version < PRUNE_NAMED_SINCE
-    gone: list[str] = []
+    includes_named = any(is_true(value) for value in filters.get("all", ()))
+    includes_named = includes_named or request.version < PRUNE_NAMED_SINCE
+    removed: list[str] = []
     for volume in (yield from volumes()):
         excluded = filters.get("label!", ())
         is_spared = bool(excluded) and has_labels(volume.labels, excluded)
         if (
-            (named or ANONYMOUS in volume.labels)
+            (includes_named or ANONYMOUS in volume.labels)
             and not volume.in_use
             and not is_spared
             and has_labels(volume.labels, filters.get("label", ()))
         ):
             yield LocalOperation("remove_volume", (volume.name,))
-            gone.append(volume.name)
-    return json_response({"VolumesDeleted": gone, "SpaceReclaimed": 0})
+            removed.append(volume.name)
+    return json_response({"VolumesDeleted": removed, "SpaceReclaimed": 0})
 
 
 ROUTES: tuple[Route, ...] = (

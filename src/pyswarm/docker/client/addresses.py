@@ -1,9 +1,9 @@
 """Finds an engine's address: the given one, or the one that the docker CLI would use.
 
 ``DOCKER_HOST`` comes first, then the docker context (``DOCKER_CONTEXT`` or the one in use), then
-the sockets where Docker and Podman usually are: of those that this user may open, the system's
-before the user's own. Both the container executor and the client of Docker's own swarms use this
-module.
+the default sockets of Docker and Podman. Sockets that this user may open are preferred, and the
+system's come before the user's own. Both the container executor and the client of Docker's own
+swarms use this module.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ def find_engine(
         raise InvalidArgument(
             f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
-    tried = list(_find_default_socket(env))
+    tried = list(_default_socket_paths(env))
     existing = [path for path in tried if _is_socket(path)]
     accessible = [path for path in existing if os.access(path, os.R_OK | os.W_OK)]
     for path in (*accessible, *existing):
@@ -249,15 +249,15 @@ def _read_json(path: Path) -> dict[str, object]:
 
 
 def _is_socket(path: Path) -> bool:
-    """Return whether ``path`` is a socket. Root's Podman has its own in a directory that other
-    users may not enter; for them the answer is no."""
+    """Return whether ``path`` is a socket that this user can see. The socket of root's Podman is in
+    a directory that other users may not enter."""
     try:
         return path.is_socket()
     except OSError:
         return False
 
 
-def _find_default_socket(env: Mapping[str, str]) -> Iterator[Path]:
+def _default_socket_paths(env: Mapping[str, str]) -> Iterator[Path]:
     yield Path("/var/run/docker.sock")
     yield Path("/run/podman/podman.sock")
     # Without a login session (cron, su) XDG_RUNTIME_DIR is not set.

@@ -1,7 +1,7 @@
 """A client of the Docker Engine API, for engines and for the managers of Docker's swarms.
 
 Each request has its own connection (``ioutil.httpclient``), which costs less than a tenth of a
-millisecond on a Unix socket. Over ssh it takes up to a second, so there a client may keep some.
+millisecond on a Unix socket. Over ssh it takes up to a second, so connections may be reused.
 
 Engines differ in how they report an empty value: ``null``, an empty list, or no field at all.
 :func:`items` and :func:`fields` read all three alike.
@@ -64,7 +64,7 @@ TLS_HINT = (
 )
 
 IDLE_CONNECTION_S = 10.0
-"""How long an unused connection is kept: one that has broken meanwhile would fail a request."""
+"""How long an idle connection is kept. An older one may have broken, which would fail a request."""
 
 Version = tuple[int, ...]
 
@@ -136,7 +136,7 @@ class EngineClient:
         )
 
     async def watch(self) -> None:
-        """Run until the engine answers no request any more; then raise as :meth:`ping` does."""
+        """Ping the engine whenever it has been silent for a while, until :meth:`ping` raises."""
         while True:
             await trio.sleep(PING_AFTER_S)
             if time.monotonic() - self._last_response_at > PING_AFTER_S:
@@ -166,11 +166,11 @@ class EngineClient:
                 run_alongside(self.watch),
                 self.open(method, path, query, body, headers=headers) as reply,
             ):
-                text = await reply.read(ANSWER_BYTES_MAX)
+                content = await reply.read(ANSWER_BYTES_MAX)
             try:
-                return json.loads(text) if text.strip() else None
+                return json.loads(content) if content.strip() else None
             except ValueError:
-                return text.decode("utf-8", "replace")
+                return content.decode("utf-8", "replace")
         raise Unavailable(f"the engine did not answer within {timeout_s:g} s: {method} {path}")
 
     @asynccontextmanager
@@ -185,8 +185,8 @@ class EngineClient:
     ) -> AsyncIterator[HttpReply]:
         """Send a request and yield the answer, whose body is read as it arrives. ``body`` is a JSON
         value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
-        target, data, sent = await self._request(path, query, body, headers)
-        async with self._open(method, target, data, sent) as reply:
+        target, data, request_headers = await self._request(path, query, body, headers)
+        async with self._open(method, target, data, request_headers) as reply:
             await _raise_for_status(reply)
             yield reply
 
@@ -206,10 +206,10 @@ class EngineClient:
         """Send a POST that turns the connection into a plain stream of bytes. Return the stream,
         which the caller must close, and the bytes of it that have already arrived."""
         upgrade = {"Connection": "Upgrade", "Upgrade": "tcp"}
-        target, data, sent = await self._request(path, query, body, upgrade)
+        target, data, request_headers = await self._request(path, query, body, upgrade)
         stream = await self.address.dial()
         try:
-            reply = await self._exchange(stream, "POST", target, data, sent)
+            reply = await self._exchange(stream, "POST", target, data, request_headers)
             if reply.status != 101:
                 await _raise_for_status(reply)
                 # An engine may ignore the upgrade and answer as usual.
@@ -233,14 +233,14 @@ class EngineClient:
         }
         if parameters:
             target += "?" + urlencode(parameters)
-        sent = dict(headers or {})
+        request_headers = dict(headers or {})
         if isinstance(body, (bytes, AsyncIterable)):
-            sent.setdefault("Content-Type", "application/x-tar")
-            return target, body, sent
+            request_headers.setdefault("Content-Type", "application/x-tar")
+            return target, body, request_headers
         if body is None:
-            return target, b"", sent
-        sent.setdefault("Content-Type", "application/json")
-        return target, json.dumps(body).encode(), sent
+            return target, b"", request_headers
+        request_headers.setdefault("Content-Type", "application/json")
+        return target, json.dumps(body).encode(), request_headers
 
     @asynccontextmanager
     async def _open(
@@ -294,9 +294,9 @@ class EngineClient:
         headers: Mapping[str, str],
     ) -> HttpReply:
         keep_alive = {"Connection": "keep-alive"} if self._reuses_connections else {}
-        sent = {"Host": "docker", **keep_alive, **headers}
+        request_headers = {"Host": "docker", **keep_alive, **headers}
         peer = f"the engine at {self.address}"
-        reply = await exchange(stream, method, target, sent, body, peer=peer)
+        reply = await exchange(stream, method, target, request_headers, body, peer=peer)
         self._last_response_at = time.monotonic()
         return reply
 
@@ -304,13 +304,13 @@ class EngineClient:
 async def _raise_for_status(reply: HttpReply) -> None:
     if reply.status < 400:
         return
-    text = await reply.read(ANSWER_BYTES_MAX)
+    content = await reply.read(ANSWER_BYTES_MAX)
     try:
-        message = str(json.loads(text)["message"])
+        message = str(json.loads(content)["message"])
     except (ValueError, LookupError, TypeError):
-        message = text.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
-    kind = NoSuchObject if reply.status == 404 else EngineRefusal
-    raise kind(message, reply.status)
+        message = content.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
+    error_class = NoSuchObject if reply.status == 404 else EngineRefusal
+    raise error_class(message, reply.status)
 
 
 def _query_value(value: Any) -> str:

@@ -30,9 +30,9 @@ from pyswarm.ioutil.httpclient import HttpReply
 
 RETRY_S = 0.5
 ROUNDING_S = 1e-6  # a float cannot hold the nanoseconds of a log time
-# the idle time before Podman is asked whether the container runs
+# The idle time before Podman is asked whether the container is still running.
 SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0
-# the limits of one batch of Podman's output, which is checked once
+# The limits of one batch of Podman's output. The container's state is checked once per batch.
 BATCH_S, BATCH_BYTES = 0.05, 1 << 20
 
 MayContinue = Callable[[], Awaitable[bool]]
@@ -80,15 +80,16 @@ async def read_lines(
 
 
 class _LogCursor:
-    """A position in one log. Each way to read it continues from there."""
+    """A position in one log. Each of the reading methods continues from there."""
 
     def __init__(
         self, client: EngineClient, path: str, is_terminal: bool, since: float, tail: int | None
     ) -> None:
         self._client, self._since, self.tail = client, since, tail
-        self._bytes_received = 0  # of all that was received
+        self._bytes_received = 0  # by all reads of this cursor
         self._new_cursor = partial(_LogCursor, client, path, is_terminal)
-        # Podman's own route has frames for terminals too. The other puts times inside their lines.
+        # Podman's native route uses frames for terminals too. Its Docker-compatible route would
+        # put timestamps in the middle of a terminal's lines.
         self._path = f"/libpod{path}" if client.is_podman else path
         self.lines = LineAssembler(
             is_terminal=is_terminal, is_raw=is_terminal and not client.is_podman
@@ -153,15 +154,15 @@ class _LogCursor:
         requested until they hold one line more than is needed. The lines are then read from that
         line's time on, since a position is counted from there.
         """
-        frames, size = count + 1, 0
+        frames, previous_bytes = count + 1, 0
         while True:
-            end = self._new_cursor(self._since, frames)
-            last = await end._read_last(count + 1)
+            probe = self._new_cursor(self._since, frames)
+            last = await probe._read_last(count + 1)
             if len(last) > count:
                 self._since = max(self._since, last[0].time - ROUNDING_S)
-            if len(last) > count or end._bytes_received <= size:
+            if len(last) > count or probe._bytes_received <= previous_bytes:
                 break
-            frames, size = 4 * frames, end._bytes_received
+            frames, previous_bytes = 4 * frames, probe._bytes_received
         cursor = self._new_cursor(self._since, None)
         last = await cursor._read_last(count)
         last.extend(cursor.lines.close() if is_final else ())

@@ -48,7 +48,7 @@ class LineAssembler:
         self._is_terminal, self._is_raw = is_terminal, is_raw
         self._unfinished: dict[Stream, tuple[str, bytes]] = {}
         self.last: str = ""
-        self._count = 0  # of the frames with that time
+        self._count = 0  # the number of frames with the time `last`
         self.resume()
 
     def resume(self) -> None:

@@ -16,7 +16,7 @@ import trio
 from pyswarm.errors import InvalidArgument
 
 CONNECT_TIMEOUT_S = 30  # for the connection to the host, as in the docker CLI
-MESSAGE_BYTES_MAX = 4096  # of ssh's standard error
+MESSAGE_BYTES_MAX = 4096  # how much of ssh's standard error is quoted
 
 
 def ssh_command(parts: SplitResult) -> list[str]:

@@ -5,9 +5,9 @@ that requires authentication answers 401 and names a token server, or asks for a
 itself; the credentials go only to these two. A host to which the registry redirects is asked
 anonymously. A login is an empty request with the credentials.
 
-Docker Hub counts each manifest that is fetched as a pull, of which it allows few an hour, but not a
-HEAD (docs.docker.com/docker-hub/usage/pulls). So the manifest of a known tag is fetched again only
-if its digest has changed.
+Docker Hub counts each GET of a manifest against its hourly pull limit, but not a HEAD
+(docs.docker.com/docker-hub/usage/pulls). So the manifest of a known tag is fetched again only if
+its digest has changed.
 """
 
 from __future__ import annotations
@@ -137,16 +137,18 @@ class RegistryClient:
 
     async def _resolve(self, image: ImageReference, credentials: Credentials) -> ResolvedImage:
         host = HUB_ADDRESS if image.domain == HUB else image.domain
-        plain = self._is_insecure(host)
+        is_insecure = self._is_insecure(host)
         path = f"/v2/{image.path}/manifests/{image.digest or image.tagged.tag}"
 
         async def ask(url: str) -> ResolvedImage | SwarmError:
             scope = f"repository:{image.path}:pull"
-            request = _RegistryRequest(credentials, self._context(url, plain), plain, scope=scope)
+            request = _RegistryRequest(
+                credentials, self._context(url, is_insecure), is_insecure, scope=scope
+            )
             with _with_url_in_errors("Head", url):
                 return await self._manifest(request, url)
 
-        result = await _over_tls_first(ask, host + path, plain)
+        result = await _over_tls_first(ask, host + path, is_insecure)
         if isinstance(result, SwarmError):
             raise result
         return result
@@ -154,12 +156,12 @@ class RegistryClient:
     async def _manifest(self, request: _RegistryRequest, url: str) -> ResolvedImage | SwarmError:
         """Return the image at ``url``. The error for a bad answer is returned and not raised, since
         it is no reason to ask again without TLS."""
-        headers, known = {"Accept": ", ".join(MANIFEST_TYPES)}, self._cache.pop(url, None)
-        if known is not None:
-            now = await request.ask(url, headers, method="HEAD")
-            if now.status == 200 and now.headers.get(DIGEST) == known.digest:
-                self._cache[url] = known
-                return known
+        headers, cached = {"Accept": ", ".join(MANIFEST_TYPES)}, self._cache.pop(url, None)
+        if cached is not None:
+            head = await request.ask(url, headers, method="HEAD")
+            if head.status == 200 and head.headers.get(DIGEST) == cached.digest:
+                self._cache[url] = cached
+                return cached
         answer = await request.ask(url, headers)
         if answer.status != 200:
             return _refusal(answer)
@@ -187,11 +189,11 @@ class RegistryClient:
             address = ip_address(name)
         except ValueError:
             return False
-        networks = [host for host in self._insecure if "/" in host]
+        networks = [entry for entry in self._insecure if "/" in entry]
         return any(address in ip_network(network, strict=False) for network in networks)
 
-    def _context(self, url: str, plain: bool) -> ssl.SSLContext | None:
-        if self._tls is not None or not plain:
+    def _context(self, url: str, is_insecure: bool) -> ssl.SSLContext | None:
+        if self._tls is not None or not is_insecure:
             return self._tls or registry_context(urlsplit(url).netloc)
         context = ssl.create_default_context()
         context.check_hostname = False
@@ -207,32 +209,36 @@ class RegistryClient:
         """
         credentials = Credentials.parse(auth)
         host = HUB_ADDRESS if server in HUB_NAMES else server
-        plain = self._is_insecure(host)
+        is_insecure = self._is_insecure(host)
 
         async def ask(url: str) -> str:
-            return await self._login(url, credentials, plain)
+            return await self._login(url, credentials, is_insecure)
 
         with trio.move_on_after(self._timeout_s):
-            return await _over_tls_first(ask, f"{host}/v2/", plain)
+            return await _over_tls_first(ask, f"{host}/v2/", is_insecure)
         raise Unavailable(f'Get "https://{host}/v2/": context deadline exceeded')
 
-    async def _login(self, url: str, credentials: Credentials, plain: bool) -> str:
-        request = _RegistryRequest(credentials, self._context(url, plain), plain, offline=True)
+    async def _login(self, url: str, credentials: Credentials, is_insecure: bool) -> str:
+        request = _RegistryRequest(
+            credentials, self._context(url, is_insecure), is_insecure, offline=True
+        )
         with _with_url_in_errors("Get", url):
             answer = await request.ask(url, {})
         if answer.status != 200:
-            kind = Unauthenticated if answer.status == 401 else Unavailable
+            error_class = Unauthenticated if answer.status == 401 else Unavailable
             status_line = f"{answer.status} {_reason(answer.status)}".rstrip()
-            raise kind(f"login attempt to {url} failed with status: {status_line}")
+            raise error_class(f"login attempt to {url} failed with status: {status_line}")
         return request.identity_token
 
 
-async def _over_tls_first(ask: Callable[[str], Awaitable[T]], location: str, plain: bool) -> T:
-    """Call ``ask`` over TLS, then in clear if that is allowed and TLS fails, in dockerd's order."""
+async def _over_tls_first(
+    ask: Callable[[str], Awaitable[T]], location: str, is_insecure: bool
+) -> T:
+    """Call ``ask`` over TLS and, as dockerd does, fall back to plain HTTP for an insecure host."""
     try:
         return await ask(f"https://{location}")
     except Unavailable:
-        if not plain:
+        if not is_insecure:
             raise
         return await ask(f"http://{location}")
 
@@ -255,7 +261,7 @@ class _RegistryRequest:
         self,
         credentials: Credentials,
         tls: ssl.SSLContext | None,
-        plain: bool,
+        is_insecure: bool,
         *,
         scope: str = "",
         offline: bool = False,
@@ -264,7 +270,7 @@ class _RegistryRequest:
         """The token that replaces the credentials from now on; ``offline`` requests one."""
         self._credentials = credentials
         self._tls = tls
-        self._plain = plain
+        self._is_insecure = is_insecure
         self._scope = scope
         self._offline = offline
 
@@ -276,7 +282,7 @@ class _RegistryRequest:
         # An anonymous answer says nothing about the credentials of a login.
         if answer.status != 401 or not answer.foreign_url or self._offline:
             return answer
-        anonymous = _RegistryRequest(Credentials(), self._tls, self._plain, scope=self._scope)
+        anonymous = _RegistryRequest(Credentials(), self._tls, self._is_insecure, scope=self._scope)
         public = {name: value for name, value in headers.items() if name != "Authorization"}
         return await anonymous._send_to_host(answer.foreign_url, public, method)
 
@@ -287,8 +293,10 @@ class _RegistryRequest:
         credentials = self._credentials
         if credentials.registry_token:
             headers["Authorization"] = f"Bearer {credentials.registry_token}"
-        tls, plain = self._tls, self._plain
-        answer = await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
+        tls, may_be_plain = self._tls, self._is_insecure
+        answer = await fetch(
+            url, method=method, headers=headers, tls=tls, may_be_plain=may_be_plain
+        )
         if answer.status != 401 or answer.foreign_url or "Authorization" in headers:
             return answer
         scheme, _, rest = answer.headers.get("www-authenticate", "").partition(" ")
@@ -301,7 +309,7 @@ class _RegistryRequest:
             headers["Authorization"] = f"Bearer {token}"
         else:
             return answer
-        return await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
+        return await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=may_be_plain)
 
     async def _token(self, challenge: dict[str, str]) -> str:
         answer = await self._request_token(challenge)
@@ -331,14 +339,14 @@ class _RegistryRequest:
                 headers={"Content-Type": "application/x-www-form-urlencoded"},
                 body=urlencode(form).encode(),
                 tls=self._tls,
-                may_be_plain=self._plain,
+                may_be_plain=self._is_insecure,
             )
         if self._offline:
             query |= {"offline_token": "true", "client_id": LOGIN_CLIENT}
             query["account"] = credentials.username
         url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}"
         basic = {"Authorization": credentials.basic} if credentials.basic else {}
-        return await fetch(url, headers=basic, tls=self._tls, may_be_plain=self._plain)
+        return await fetch(url, headers=basic, tls=self._tls, may_be_plain=self._is_insecure)
 
 
 def _reason(status: int) -> str:

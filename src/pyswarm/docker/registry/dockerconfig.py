@@ -40,7 +40,7 @@ async def docker_credentials(
     text = await trio.to_thread.run_sync(_read, Path(folder, "config.json"))
     config = _parse(text, str(Path(folder, "config.json")))
     env_config = _parse(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
-    found, warnings = {}, []
+    headers, warnings = {}, []
     for domain in domains:
         key = HUB_KEY if domain == HUB else domain
         credentials = _entry_in_file(env_config, key)
@@ -50,8 +50,8 @@ async def docker_credentials(
         elif credentials is None:
             credentials = _entry_in_file(config, key)
         if credentials is not None:
-            found[domain] = _header(credentials, key)
-    return found, tuple(warnings)
+            headers[domain] = _header(credentials, key)
+    return headers, tuple(warnings)
 
 
 def _read(path: Path) -> str:
@@ -116,7 +116,7 @@ async def _run_helper(
     program = f"docker-credential-{helper}"
     try:
         with trio.fail_after(HELPER_TIMEOUT_S):
-            done = await trio.run_process(
+            result = await trio.run_process(
                 [program, "get"],
                 stdin=key.encode(),
                 capture_stdout=True,
@@ -124,10 +124,10 @@ async def _run_helper(
                 check=False,
                 env=dict(env),
             )
-        if done.returncode:
-            has_none = b"credentials not found" in done.stdout
+        if result.returncode:
+            has_none = b"credentials not found" in result.stdout
             return None, "" if has_none else f"{program} gave no credentials for {key}"
-        answer = json.loads(done.stdout)
+        answer = json.loads(result.stdout)
         name, secret = str(answer["Username"]), str(answer["Secret"])
     except (OSError, ValueError, KeyError, TypeError, trio.TooSlowError) as error:
         return None, f"{program} gave no credentials for {key}: {type(error).__name__}"

@@ -47,17 +47,21 @@ async def fetch(
     Raises ``Unavailable`` without an answer in HTTP, ``ResourceExhausted`` for too large a body,
     and ``FailedPrecondition`` for plain HTTP where it is not allowed.
     """
-    sent, first = dict(headers or {}), url
+    request_headers, original_url = dict(headers or {}), url
     for _ in range(REDIRECTS_MAX):
-        answer = await _fetch_once(url, method, sent, body, tls, may_be_plain)
+        answer = await _fetch_once(url, method, request_headers, body, tls, may_be_plain)
         location = answer.headers.get("location")
         if answer.status not in (301, 302, 303, 307, 308) or not location:
-            return answer if _is_same_host(first, url) else attrs.evolve(answer, foreign_url=url)
+            return (
+                answer
+                if _is_same_host(original_url, url)
+                else attrs.evolve(answer, foreign_url=url)
+            )
         target = urljoin(url, location)
         if not _is_same_host(url, target):
             if body:  # it may hold credentials
                 raise _unavailable(method, url, "it leads to another host")
-            sent.pop("Authorization", None)
+            request_headers.pop("Authorization", None)
         url = target
     raise _unavailable(method, url, "too many redirects")
 
@@ -85,7 +89,7 @@ async def _fetch_once(
 
     proxy = proxy_for(parts, os.environ)
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    sent = {"Host": parts.netloc, **headers}
+    request_headers = {"Host": parts.netloc, **headers}
     try:
         async with AsyncExitStack() as stack:
             stream = await _connect(proxy or parts, None if proxy else tls, stack)
@@ -93,8 +97,11 @@ async def _fetch_once(
                 await _open_tunnel(stream, proxy, parts)
                 stream = await _start_tls(stream, parts, tls)
             elif proxy is not None:
-                target, sent = f"http://{parts.netloc}{target}", sent | authorization(proxy)
-            reply = await exchange(stream, method, target, sent, body, peer=parts.netloc)
+                target, request_headers = (
+                    f"http://{parts.netloc}{target}",
+                    request_headers | authorization(proxy),
+                )
+            reply = await exchange(stream, method, target, request_headers, body, peer=parts.netloc)
             return RegistryResponse(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
     except Unavailable as error:
         raise _unavailable(method, url, error.message) from error

@@ -24,8 +24,8 @@ from pyswarm.model.resources import Platform
 logger: logging.Logger = logging.getLogger("pyswarm.images")
 
 WARNING = "warning"
-"""The key, in the details of a resolver's error, of a message for the user that replaces the usual
-warning and its line in the log. It is for resolvers in the user's own process."""
+"""A key in the details of a resolver's error. Its value replaces the usual warning, and nothing is
+logged. It is for resolvers that run in the user's own process."""
 
 
 @exported_by("pyswarm")
@@ -96,10 +96,10 @@ def keep_pinned(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec | None:
     if new is None or old is None:
         return None
     try:
-        wanted, known = ImageReference.parse(new.image), ImageReference.parse(old.image)
+        wanted, pinned = ImageReference.parse(new.image), ImageReference.parse(old.image)
     except InvalidArgument:
         return None
-    if wanted.digest or not known.digest or not wanted.names_same_as(known):
+    if wanted.digest or not pinned.digest or not wanted.names_same_as(pinned):
         return None
     return _with_pinned_image(spec, old.image, current.task.placement.platforms)
 

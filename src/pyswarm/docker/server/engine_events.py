@@ -27,16 +27,16 @@ async def engine_events(
     one, and skips those that it has already yielded, recognised by their content.
     """
     parameters, began = dict(query), 0 if "since" in query else time.time_ns()
-    before, last = 0, began
-    known: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
+    resumed_at, last = 0, began
+    seen: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
     while True:
         try:
             async with client.open("GET", "/events", parameters) as reply:
                 async for event in reply.values():
                     at = int(event.get("timeNano") or 0)
-                    if at <= before and (at < began or event in known):
+                    if at <= resumed_at and (at < began or event in seen):
                         continue
-                    known.append(event)
+                    seen.append(event)
                     last = max(last, at)
                     yield event
             if "until" in query:
@@ -44,5 +44,5 @@ async def engine_events(
         except Unavailable:
             pass  # it may come back
         if last:
-            before, parameters["since"] = last, str(last // 1_000_000_000)
+            resumed_at, parameters["since"] = last, str(last // 1_000_000_000)
         await trio.sleep(RETRY_S)

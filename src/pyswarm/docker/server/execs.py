@@ -23,8 +23,8 @@ from pyswarm.executors.process.execution import CANNOT_RUN
 from pyswarm.model.engine import Command
 
 ID_BYTES = 32
-# the most commands that are remembered; a running one is never forgotten, so this also limits how
-# many can run
+# The most commands that are remembered. A running one is never forgotten, so this also limits how
+# many can run.
 EXECS_MAX = 256
 # Clients ask for the exit code at once; Docker forgets within a few minutes, too.
 RETENTION_S = 600.0
@@ -89,9 +89,9 @@ class Execs:
         """Start a command without attached streams. Raises ``Refused``."""
         record = self._records[id]
         record.has_started = True
-        quiet = attrs.evolve(record.command, tty=False, stdin=False, stdout=False, stderr=False)
+        detached = attrs.evolve(record.command, tty=False, stdin=False, stdout=False, stderr=False)
         try:
-            await self._launch(record, quiet)
+            await self._launch(record, detached)
         except TaskFailed as problem:
             if not problem.exit_code:
                 raise

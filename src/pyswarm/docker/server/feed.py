@@ -91,8 +91,8 @@ class CommitFeed:
             raise Compacted(
                 "a snapshot replaced the store", hint="list the objects and start a new watch"
             )
-        begin = self._since or 0.0
-        self._ready.extend(commit for commit in self._watch.take() if commit.stamp >= begin)
+        earliest = self._since or 0.0
+        self._ready.extend(commit for commit in self._watch.take() if commit.stamp >= earliest)
 
     def _close_watch(self) -> None:
         if self._watch is not None:

@@ -89,8 +89,8 @@ class LocalNode:
                 return await self._create_volume(executor, name, labels, options)
             case "processes", (task_id, arguments):
                 return await self._processes(executor, task_id, arguments)
-            case "create_exec", (task_id, known_as, requested):
-                return self.execs.create(task_id, known_as, requested)
+            case "create_exec", (task_id, container_id, command):
+                return self.execs.create(task_id, container_id, command)
             case "exec", (exec_id,):
                 return self.execs.show(exec_id)
             case "start_exec", (exec_id,):
@@ -118,7 +118,7 @@ class LocalNode:
     # -- containers
 
     def with_counts(self, facts: HostInfo) -> HostInfo:
-        """Return the facts with the numbers of containers and images, and the executor's mode."""
+        """Return ``facts`` with the numbers of containers and images, and the live restore flag."""
         local_containers = self.containers()
         running = sum(
             1 for container in local_containers if container.task.state is TaskState.RUNNING
@@ -206,16 +206,16 @@ class LocalNode:
 
     async def lines(self, operation: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
         """Yield the output of a task on this node."""
-        requested = operation.options
+        options = operation.options
         lines = self._executor().logs(
-            operation.task_id, since=requested.since, follow=requested.follow, tail=requested.tail
+            operation.task_id, since=options.since, follow=options.follow, tail=options.tail
         )
         with suppress(TaskGone):
             async with aclosing(lines) as open_lines:
                 async for line in open_lines:
-                    if requested.until is not None and line.time > requested.until:
+                    if options.until is not None and line.time > options.until:
                         break
-                    if requested.stderr if line.stream == "stderr" else requested.stdout:
+                    if options.stderr if line.stream == "stderr" else options.stdout:
                         yield line
 
     async def usage(
@@ -332,7 +332,7 @@ async def list_processes(pids: Sequence[int], arguments: str) -> ProcessListing:
         raise Refused(500, "ps: invalid argument")
     try:
         with trio.fail_after(PS_TIMEOUT_S):
-            done = await trio.run_process(
+            result = await trio.run_process(
                 ["ps", *arguments.split()],
                 capture_stdout=True,
                 capture_stderr=True,
@@ -343,9 +343,9 @@ async def list_processes(pids: Sequence[int], arguments: str) -> ProcessListing:
         raise Unavailable("there is no ps on this node") from None
     except trio.TooSlowError:
         raise Unavailable("ps takes too long") from None
-    if done.returncode != 0:
-        raise Refused(500, f"ps: {_first_line(done.stderr)}")
-    return select_rows(done.stdout.decode("utf-8", "replace"), pids)
+    if result.returncode != 0:
+        raise Refused(500, f"ps: {_first_line(result.stderr)}")
+    return select_rows(result.stdout.decode("utf-8", "replace"), pids)
 
 
 def _first_line(output: bytes) -> str:

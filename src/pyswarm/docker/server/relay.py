@@ -74,12 +74,12 @@ class EngineRelay:
             return False
         return kind not in ("", *SWARM_RESOURCES, *MERGED_RESOURCES)
 
-    # -- joined
+    # -- requests for the engine alone
 
     async def join(self, request: h11.Request, client: h11.Connection, stream: Stream) -> None:
         """Have the engine answer ``request``, whose body ``client`` still reads from ``stream``."""
-        named = {name.decode().lower(): text.decode("latin-1") for name, text in request.headers}
-        if self._refuses(named):
+        headers = {name.decode().lower(): text.decode("latin-1") for name, text in request.headers}
+        if self._refuses(headers):
             await _send_refusal(stream, failure(403, "this may come from a web page"))
             return
         async with AsyncExitStack() as starting:
@@ -124,7 +124,7 @@ class EngineRelay:
         async with run_alongside(self._client.watch):
             return bytes(await engine.receive_some(CHUNK_BYTES))
 
-    # -- about both
+    # -- requests for the swarm, or for both
 
     async def respond(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
@@ -257,9 +257,9 @@ async def _forward_request(
     ]
     if not upgrades:
         headers.append((b"Connection", b"close"))
-    ask = h11.Request(method=request.method, target=request.target, headers=headers)
+    forwarded = h11.Request(method=request.method, target=request.target, headers=headers)
     try:
-        await engine.send_all(engine_http.send(ask) or b"")
+        await engine.send_all(engine_http.send(forwarded) or b"")
         while True:
             event = client.next_event()
             if event is h11.NEED_DATA:
@@ -270,8 +270,8 @@ async def _forward_request(
             await engine.send_all(engine_http.send(event) or b"")
             if isinstance(event, h11.EndOfMessage):
                 break
-        if upgrades and (ahead := client.trailing_data[0]):
-            await engine.send_all(ahead)
+        if upgrades and (buffered := client.trailing_data[0]):
+            await engine.send_all(buffered)
         while data := await stream.receive_some(CHUNK_BYTES):
             if upgrades:
                 await engine.send_all(data)

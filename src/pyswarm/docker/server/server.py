@@ -85,7 +85,7 @@ class NodeHost(Protocol):
         ...
 
     def member(self) -> sdk.Member:
-        """Return the managing node. Raises the reason if the swarm cannot be asked here."""
+        """Return the node if it is a manager. Otherwise raise an error that says why it is not."""
         ...
 
     def node(self) -> sdk.Member | None:
@@ -170,8 +170,8 @@ class Engine:
                             value = await self._read(operation)
                         else:
                             value = await self._performers[type(operation)](operation)
-                    except _LocalError as own:
-                        operation = conversation.throw(own.error)
+                    except _LocalError as local_error:
+                        operation = conversation.throw(local_error.error)
                     except SwarmError as error:
                         if _is_relayed(operation, error):
                             relayed = error
@@ -184,7 +184,7 @@ class Engine:
         except SwarmError as error:
             return answer_to(error, relayed=error is relayed)
 
-    # -- of the swarm
+    # -- operations of the swarm
 
     async def _read(self, operation: operations.Read) -> Any:
         member = self.host.member()
@@ -261,7 +261,7 @@ class Engine:
         lines = read_logs(self.host.member(), operation.tasks, options, task_id=operation.task_id)
         return _lines_with_missing_marker(lines)
 
-    # -- of the host
+    # -- operations of the host
 
     async def _resolve_image(self, operation: operations.ResolveImage) -> ImageDescriptor:
         image = ImageReference.parse(operation.image)
@@ -288,8 +288,8 @@ class Engine:
                 return host.state()
             case "facts":
                 root = host.config.state_dir
-                facts = read_host_info(host.describe(), root, version(), self.clock)
-                return self._local.with_counts(facts)
+                host_info = read_host_info(host.describe(), root, version(), self.clock)
+                return self._local.with_counts(host_info)
             case "init":
                 return await host.init(arguments)
             case "join":
@@ -333,13 +333,13 @@ class _Reachability(Mapping[str, str]):
 
     def __init__(self, member: sdk.Member) -> None:
         self._member = member
-        self._found: dict[str, str] | None = None
+        self._by_node_id: dict[str, str] | None = None
 
     def _all(self) -> dict[str, str]:
-        if self._found is None:
+        if self._by_node_id is None:
             managers = managers_of(self._member.node)
-            self._found = {manager.node_id: manager.reachability for manager in managers}
-        return self._found
+            self._by_node_id = {manager.node_id: manager.reachability for manager in managers}
+        return self._by_node_id
 
     def __getitem__(self, node_id: str) -> str:
         return self._all()[node_id]
@@ -351,7 +351,7 @@ class _Reachability(Mapping[str, str]):
         return len(self._all())
 
 
-# -- served
+# -- serving
 
 
 def default_headers() -> Headers:
@@ -467,7 +467,7 @@ def _acceptors(
     tcp: HttpServer,
     tls: ssl.SSLContext | None,
 ) -> list[Callable[[socket.socket], Awaitable[None]]]:
-    """Return for each place the function that serves its socket. They share a connection limit."""
+    """Return the function that serves each endpoint's socket. They share a connection limit."""
     over_unix, over_tcp = partial(_serve_client, unix), partial(_serve_client, tcp)
     if tls is not None:
         assert tls.verify_mode is ssl.CERT_REQUIRED

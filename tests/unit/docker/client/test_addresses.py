@@ -140,7 +140,7 @@ def test_unprivileged_user_finds_an_accessible_engine_socket(env, monkeypatch):
             path.chmod(0o600)
         os.chown(places[2], 1234, 1234)
         places[1].parent.chmod(0o700)
-        monkeypatch.setattr(addresses, "_find_default_socket", lambda env: iter(places))
+        monkeypatch.setattr(addresses, "_default_socket_paths", lambda env: iter(places))
         assert find_engine(None, env).socket == str(places[0])
         os.seteuid(1234)
         try:

@@ -39,7 +39,8 @@ AUTH_HEADER = "X-Registry-Auth"
 
 @attrs.frozen
 class Call:
-    """One call. ``kind`` and ``id`` say what it writes; the answer to a creation has the id."""
+    """One call of the Engine API. ``kind`` and ``id`` identify the object that it writes. For a
+    creation, ``id`` is empty and the response has it."""
 
     method: str
     path: str
@@ -111,13 +112,13 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     )
 
 
-def _check_settings(spec: ServiceSpec, known: Labels = no_labels) -> None:
+def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> None:
     """Refuse pyswarm's own settings, which Docker would treat as labels without effect."""
-    for name, text in own_settings(spec.labels).items():
-        if known.get(name) != text:
+    for name, value in own_settings(spec.labels).items():
+        if current_labels.get(name) != value:
             raise Unimplemented(f"a Docker swarm does not have the setting {name}")
-    for name, text in shares_as_labels(spec).labels.items():
-        if name.startswith(SHARE_PREFIX) and known.get(name) != text:
+    for name, value in shares_as_labels(spec).labels.items():
+        if name.startswith(SHARE_PREFIX) and current_labels.get(name) != value:
             raise Unimplemented(
                 "a Docker swarm cannot reserve a share of a generic resource",
                 hint="reserve whole units",
@@ -182,12 +183,14 @@ def comparison_call(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
 def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
     kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
     document = _current_json(mirror, kind, request.id, request.version)
-    present = document["Spec"].get("Labels") or {}
-    mark = {DIGEST_LABEL: present[DIGEST_LABEL]} if DIGEST_LABEL in present else {}
+    current_labels = document["Spec"].get("Labels") or {}
+    digest_label = (
+        {DIGEST_LABEL: current_labels[DIGEST_LABEL]} if DIGEST_LABEL in current_labels else {}
+    )
     return Call(
         *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
         query={"version": request.version},
-        body={**document["Spec"], "Labels": {**request.labels, **mark}},
+        body={**document["Spec"], "Labels": {**request.labels, **digest_label}},
     )
 
 
@@ -238,10 +241,10 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
 
 def _current_json(mirror: Mirror, kind: str, id: str, version: int) -> Json:
     """Return the engine's description of the object at the version that a change replaces."""
-    document, known = mirror.said(kind, id), mirror.store.get(kind, id)
-    if document is None or known is None:
+    document, stored = mirror.said(kind, id), mirror.store.get(kind, id)
+    if document is None or stored is None:
         raise NotFound(f"{kind} {id} not found")
-    if known.version != version:
+    if stored.version != version:
         raise OutOfSequence("update out of sequence")
     return document
 

@@ -111,13 +111,13 @@ class Mirror:
         changes = {kind: self._changes(kind, objects) for kind, objects in draft.items()}
         if not any(changes.values()):
             return None
-        seen = [
+        versions = [
             change.new.version
             for of_kind in changes.values()
             for change in of_kind.values()
             if change.new
         ]
-        return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
+        return self.store.mirror(max(self.store.version + 1, *versions, 0), now, changes)
 
     def _apply_answer(
         self, part: SwarmPart, items: Sequence[Json], query_number: int, draft: Draft
@@ -153,8 +153,8 @@ class Mirror:
         return self._json[part.kind]
 
     def _read(self, kind: str, id: str, draft: Draft) -> None:
-        """Convert the JSON of an object. One that this version does not understand must not hide
-        all the others."""
+        """Convert the JSON of an object. If this version cannot, the object is left out and
+        recorded in ``unread``, so that it does not hide all the others."""
         data = self._json[kind][id]
         try:
             obj = self._convert(kind, data, draft)
@@ -184,24 +184,28 @@ class Mirror:
         service = services[service_id] if service_id in services else self.store.service(service_id)
         for attachment in data.get("NetworksAttachments") or ():
             network = attachment.get("Network") or {}
-            # No list of networks includes it.
+            # The engine's list of swarm networks omits `host` and `bridge`.
             if (network.get("Spec") or {}).get("Name") in NODE_LOCAL_NETWORKS:
                 draft["network"].setdefault(network["ID"], attached_network_of(network))
         swarm = next(iter(draft["swarm"].values()), None)
         if swarm is None and self.store.has_swarm:
             swarm = self.store.swarm
-        default = swarm.spec.default_log_driver if swarm is not None else None
-        return self._tasks.read(self._with_networks(data, service_id), service, default)
+        default_log_driver = swarm.spec.default_log_driver if swarm is not None else None
+        return self._tasks.read(self._with_networks(data, service_id), service, default_log_driver)
 
     def _with_networks(self, data: Json, service_id: str) -> Json:
-        """Return a task with the networks that its service has beside the template, where old
-        clients and docker-py put them: the engine attaches the task to them, but does not repeat
-        them in its spec."""
-        beside = self._json["service"].get(service_id, EMPTY_OBJECT)["Spec"].get("Networks")
+        """Return a task with the networks from the top level of its service's spec.
+
+        Old clients and docker-py put networks there and not in the task template. The engine
+        attaches the task to them, but does not repeat them in the task's spec.
+        """
+        service_networks = (
+            self._json["service"].get(service_id, EMPTY_OBJECT)["Spec"].get("Networks")
+        )
         spec = data.get("Spec") or {}
-        if not beside or spec.get("Networks"):
+        if not service_networks or spec.get("Networks"):
             return data
-        return {**data, "Spec": {**spec, "Networks": beside}}
+        return {**data, "Spec": {**spec, "Networks": service_networks}}
 
     def _refresh_service_tasks(self, draft: Draft) -> None:
         """Convert the tasks of changed services again."""
@@ -242,7 +246,7 @@ def with_known_mounts(data: Json) -> Json:
 
 
 def _spec_with_known_mounts(spec: Any) -> Any:
-    """Convert the spec of a service, which has a template, or of a task, which is like one."""
+    """Replace the unknown mounts in a service's spec (in its task template) or in a task's spec."""
     if not isinstance(spec, dict):
         return spec
     if "TaskTemplate" in spec:

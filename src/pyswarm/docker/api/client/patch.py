@@ -14,7 +14,7 @@ IDENTITY_FIELDS = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Na
 
 
 def merge_change(original: Any, old: Any, new: Any) -> Any:
-    """Return ``original`` with the changes from ``old`` to ``new``, which both have its form."""
+    """Apply the changes from ``old`` to ``new`` to ``original``; all three have the same shape."""
     if old == new:
         return original
     if isinstance(original, dict) and isinstance(old, dict) and isinstance(new, dict):
@@ -32,12 +32,12 @@ def _merge_item(original: list[Any], old: list[Any], new: Any) -> Any:
     """Return one item of a list, merged into its former JSON, wherever that was in the list."""
     if len(original) != len(old) or not isinstance(new, dict):
         return new
-    for known, before in zip(original, old, strict=True):
-        if before == new:
-            return known
-    for known, before in zip(original, old, strict=True):
-        if _identity(before) == _identity(new) is not None:
-            return merge_change(known, before, new)
+    for original_item, old_item in zip(original, old, strict=True):
+        if old_item == new:
+            return original_item
+    for original_item, old_item in zip(original, old, strict=True):
+        if _identity(old_item) == _identity(new) is not None:
+            return merge_change(original_item, old_item, new)
     return new
 
 

@@ -1,8 +1,8 @@
 """Records which parts of a swarm a query reads, so that only these are fetched again.
 
-A query is a function of a store. It first runs on the known state, with a reader that records what
-is read; those parts are fetched from the engine, and the query runs again, until it reads nothing
-that was fetched before it began. So an answer is never out of date, and a query for one service of
+A query is a function of a store. It first runs on the cached state, with a reader that records what
+is read. Those parts are fetched from the engine, and the query runs again, until everything that it
+reads was fetched after it began. So an answer is never out of date, and a query for one service of
 a thousand fetches one service.
 """
 
@@ -32,7 +32,7 @@ _ALL_TASKS = SwarmPart("task")  # almost all of a swarm
 
 
 class NeedsWholeSwarm(Exception):
-    """The query reads the whole swarm, so it is useless to continue with old data."""
+    """The query reads the whole swarm, so there is no point in recording its reads any further."""
 
 
 class RecordingReader(Reader):
@@ -59,7 +59,7 @@ class RecordingReader(Reader):
         return self._store.as_of
 
     def fork(self, now: float) -> Transaction:
-        """Raise ``NeedsWholeSwarm``: a trial may read anything."""
+        """Raise ``NeedsWholeSwarm``: a dry run may read anything."""
         raise NeedsWholeSwarm
 
     def get(self, kind: str, id: str) -> Any:
@@ -100,9 +100,9 @@ def parts_to_fetch(
 ) -> tuple[SwarmPart, ...]:
     """Return the parts that must still be fetched, as few as possible."""
     missing = [part for part in looks if part not in known and SwarmPart(part.kind) not in known]
-    found: dict[SwarmPart, None] = {}
+    parts: dict[SwarmPart, None] = {}
     for part in missing:
-        same = [other for other in missing if other.kind == part.kind]
+        same_kind = [other for other in missing if other.kind == part.kind]
         whole_kind = SwarmPart(part.kind)
-        found[whole_kind if whole_kind in same or len(same) > PARTS_MAX else part] = None
-    return tuple(found)
+        parts[whole_kind if whole_kind in same_kind or len(same_kind) > PARTS_MAX else part] = None
+    return tuple(parts)

@@ -1,4 +1,4 @@
-"""Converts an engine's refusals to the errors that a pyswarm swarm raises: the inverse of
+"""Converts an engine's error responses to the errors that a pyswarm swarm raises: the inverse of
 :mod:`pyswarm.docker.api.errors`.
 """
 
@@ -22,7 +22,7 @@ _BY_NAME: dict[str, type[errors.SwarmError]] = {
     "DeadlineExceeded": errors.DeadlineExceeded,
     "ResourceExhausted": errors.ResourceExhausted,
 }
-"""Errors by the managers' codes."""
+"""Errors by the managers' gRPC status codes."""
 
 _BY_STATUS: dict[int, type[errors.SwarmError]] = {
     400: errors.InvalidArgument,
@@ -50,19 +50,19 @@ _BY_MESSAGE: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
 
 
 def error_from_response(status: int, text: str) -> errors.SwarmError:
-    """Return the error for an engine's answer, without the prefix of the managers' transport."""
+    """Return the error for an engine's answer, without the gRPC prefix (``rpc error: …``)."""
     relayed = _RELAYED.fullmatch(text.strip())
     name, description = relayed.groups() if relayed is not None else ("", text.strip())
-    for words, kind, hint in _BY_MESSAGE:
-        if words in description:
-            details = {LEADERLESS: True} if kind is errors.Unavailable else {}
-            return kind(description, hint=hint, details=details)
-    kind = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
-    if kind is errors.DeadlineExceeded:  # the managers' own limit, not the caller's
+    for fragment, error_class, hint in _BY_MESSAGE:
+        if fragment in description:
+            details = {LEADERLESS: True} if error_class is errors.Unavailable else {}
+            return error_class(description, hint=hint, details=details)
+    error_class = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
+    if error_class is errors.DeadlineExceeded:  # the managers' own limit, not the caller's
         details = {LEADERLESS: True}
         return errors.Unavailable(
             f"the managers did not answer in time: {description}",
             details=details,
             outcome="unknown",
         )
-    return kind(description)
+    return error_class(description)

@@ -29,10 +29,10 @@ def secret_digest(token: str, name: str, payload: bytes) -> str:
 def has_matching_digest(said: Json, token: str, payload: bytes) -> bool:
     """Whether a secret, whose JSON is ``said``, has the digest of this payload."""
     spec = said["Spec"]
-    mark = (spec.get("Labels") or {}).get(DIGEST_LABEL, "")
-    return bool(token) and hmac.compare_digest(mark, secret_digest(token, spec["Name"], payload))
+    stored = (spec.get("Labels") or {}).get(DIGEST_LABEL, "")
+    return bool(token) and hmac.compare_digest(stored, secret_digest(token, spec["Name"], payload))
 
 
 def without_digest(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return the labels that users gave."""
+    """Return the labels without the digest label."""
     return {name: value for name, value in labels.items() if name != DIGEST_LABEL}

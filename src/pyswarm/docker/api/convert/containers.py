@@ -156,13 +156,13 @@ def _config_of(data: GoStruct) -> ConfigReference:
     return ConfigReference(id, name, **_file_of("config", file, id and name))
 
 
-def _file_of(kind: str, file: GoStruct | None, named: str) -> dict[str, Any]:
+def _file_of(kind: str, file: GoStruct | None, id_and_name: str) -> dict[str, Any]:
     """Convert a reference's file. The managers refuse a reference without id or name."""
     if file is None:
-        if named:
+        if id_and_name:
             _refuse_reference(f"malformed {kind} reference, no target provided")
         return {}
-    if named and not file.text("Name"):
+    if id_and_name and not file.text("Name"):
         _refuse_reference(f"malformed file {kind} reference, invalid target file name provided")
     return {
         "target": file.text("Name"),
@@ -173,7 +173,7 @@ def _file_of(kind: str, file: GoStruct | None, named: str) -> dict[str, Any]:
 
 
 def _refuse_reference(text: str) -> NoReturn:
-    """Raise the error of Docker's managers; pyswarm's own use the reference's name instead."""
+    """Raise the error of Docker's managers. pyswarm's would default to the reference's name."""
     raise Refused(400, f"rpc error: code = InvalidArgument desc = {text}")
 
 

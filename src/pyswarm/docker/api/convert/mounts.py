@@ -37,8 +37,8 @@ def mount_of(data: GoStruct) -> Mount:
     Options that a service's mount cannot have (of an image or a cluster volume) are refused.
     """
     kind = _type_of(data.text("Type"))
-    for field, wanted in (("ImageOptions", None), ("ClusterOptions", MountType.CLUSTER)):
-        if data.pointer(field) is not None and kind is not wanted:
+    for field, allowed_type in (("ImageOptions", None), ("ClusterOptions", MountType.CLUSTER)):
+        if data.pointer(field) is not None and kind is not allowed_type:
             raise InvalidArgument(
                 f'invalid mount config for type "{kind}": field {field} must not be specified'
             )

@@ -79,7 +79,7 @@ def show_network_request(spec: NetworkSpec) -> dict[str, Any]:
 def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
     """Convert a network to JSON for a list, without what runs on this node."""
     spec = network.spec
-    is_placed = bool(network.ipam)
+    is_allocated = bool(network.ipam)
     return network_resource(
         version,
         Name=spec.name,
@@ -89,8 +89,8 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
         Driver=spec.driver,
         EnableIPv6=spec.ipv6,
         IPAM={
-            "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_placed else "",
-            "Options": (dict(spec.ipam.options) or None) if is_placed else None,
+            "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_allocated else "",
+            "Options": (dict(spec.ipam.options) or None) if is_allocated else None,
             "Config": [RANGE.show(config) for config in network.ipam],
         },
         Internal=spec.internal,

@@ -33,7 +33,7 @@ INTERNAL_LABELS = (
     OUTAGE_LABEL,
     PROBLEM_LABEL,
 )
-"""Labels by which nodes inform each other; no user has set them."""
+"""Labels that nodes set for each other. They are hidden from clients."""
 
 
 def node_spec_of(data: GoStruct, membership: Membership) -> NodeSpec:

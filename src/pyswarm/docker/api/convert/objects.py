@@ -5,8 +5,7 @@ rules need are derived here, so that a Docker swarm can be explained and planned
 swarm: from which spec a task was made, its endpoint, when it may start. The other fields keep their
 defaults.
 
-Engines of other versions have fields that are not known here, which are ignored, and lack some that
-are.
+Engines of other versions may send unknown fields, which are ignored, and may omit known ones.
 """
 
 from __future__ import annotations
@@ -171,23 +170,24 @@ def network_of(data: Json) -> Network:
 
 
 def attached_network_of(data: Json) -> Network:
-    """Convert a network from a task's attachment, which also has those that no list has."""
+    """Convert a network from a task's attachment, the only place where some networks appear."""
     spec, state = data.get("Spec") or {}, data.get("DriverState") or {}
-    wanted, allocated = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
-    raw = spec.get("DriverConfiguration") or {}
+    requested, allocated = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
+    driver_config = spec.get("DriverConfiguration") or {}
     return Network(
         **_common_fields(data),
         spec=NetworkSpec(
             name=spec.get("Name", ""),
             labels=spec.get("Labels") or {},
-            driver=state.get("Name") or raw.get("Name") or "overlay",
-            driver_options=raw.get("Options") or {},
+            driver=state.get("Name") or driver_config.get("Name") or "overlay",
+            driver_options=driver_config.get("Options") or {},
             ipv6=spec.get("IPv6Enabled", False),
             internal=spec.get("Internal", False),
             attachable=spec.get("Attachable", False),
             ingress=spec.get("Ingress", False),
             ipam=IPAMOptions(
-                (wanted.get("Driver") or {}).get("Name", ""), _ranges_of(wanted.get("Configs"))
+                (requested.get("Driver") or {}).get("Name", ""),
+                _ranges_of(requested.get("Configs")),
             ),
         ),
         ipam=_ranges_of(allocated.get("Configs")),
@@ -255,12 +255,12 @@ def service_of(data: Json, before: Service | None = None) -> Service:
         update_status=_update_status_of(data.get("UpdateStatus")),
         job_status=_job_status_of(data.get("JobStatus")),
     )
-    number, previous_number = _spec_versions(service, before)
+    spec_version, previous_version = _spec_versions(service, before)
     return attrs.evolve(
         service,
-        spec_version=number,
-        previous_spec_version=previous_number if previous is not None else 0,
-        spec_written=number,
+        spec_version=spec_version,
+        previous_spec_version=previous_version if previous is not None else 0,
+        spec_written=spec_version,
     )
 
 
@@ -281,10 +281,8 @@ def _spec_versions(service: Service, before: Service | None) -> tuple[int, int]:
 
 
 def _endpoint_of(data: Json) -> Endpoint | None:
-    spec, endpoint = (
-        data.get("Spec") or {},
-        decode_part(shapes.ENDPOINT_SPEC, {"Ports": data.get("Ports")}),
-    )
+    spec = data.get("Spec") or {}
+    endpoint = decode_part(shapes.ENDPOINT_SPEC, {"Ports": data.get("Ports")})
     vips = data.get("VirtualIPs") or ()
     if not spec and not vips:
         return None

@@ -18,12 +18,14 @@ from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 
 def secret_spec_of(data: GoStruct) -> SecretSpec:
     """Convert a decoded body to a secret spec, without the payload."""
-    given = data.pointer("Driver")
+    driver_data = data.pointer("Driver")
     return SecretSpec(
         name=data.text("Name"),
         labels=data.map("Labels"),
         **_templating_of(data),
-        driver=None if given is None else Driver(given.text("Name"), given.map("Options")),
+        driver=None
+        if driver_data is None
+        else Driver(driver_data.text("Name"), driver_data.map("Options")),
     )
 
 

@@ -43,14 +43,13 @@ class TaskConverter:
     def read(
         self, data: Json, service: Service | None, default_log_driver: LogDriver | None = None
     ) -> Task:
-        """Convert a task of ``service`` (None: it is gone, or there never was one)."""
+        """Convert a task of ``service`` (None if it was removed, or the task has no service)."""
         spec = self._spec(data, service)
         status = data.get("Status") or {}
-        reported = status.get(
-            "ContainerStatus"
-        )  # by the task's node, even if there is no container
+        # The task's node reports this field, even if there is no container.
+        reported = status.get("ContainerStatus")
         container = reported or {}
-        created_at, at = time_of(data.get("CreatedAt")), time_of(status.get("Timestamp"))
+        created_at, status_at = time_of(data.get("CreatedAt")), time_of(status.get("Timestamp"))
         state = STATES.get(status.get("State", ""), TaskState.NEW)
         desired = STATES.get(data.get("DesiredState", ""), TaskState.RUNNING)
         iteration = data.get("JobIteration")
@@ -68,13 +67,13 @@ class TaskConverter:
             state=state,
             message=status.get("Message", ""),
             err=status.get("Err", ""),
-            status_at=at,
-            applied_at=0.0 if reported is None else at,
+            status_at=status_at,
+            applied_at=0.0 if reported is None else status_at,
             container_id=container.get("ContainerID", ""),
             pid=container.get("PID", 0),
             exit_code=container.get("ExitCode", 0),
             port_status=_ports_of(status.get("PortStatus") or {}),
-            running_at=at if state is TaskState.RUNNING else 0.0,
+            running_at=status_at if state is TaskState.RUNNING else 0.0,
             start_after=_start_after(spec, created_at) if desired is TaskState.READY else 0.0,
             service_name="" if service is None else service.spec.name,
             service_labels=no_labels if service is None else service.spec.labels,
@@ -87,16 +86,16 @@ class TaskConverter:
 
     def _spec(self, data: Json, service: Service | None) -> TaskSpec:
         raw = data.get("Spec") or {}
-        known = self._specs.setdefault(data.get("ServiceID", ""), deque(maxlen=CACHED_SPECS_MAX))
-        for other, spec in known:
-            if other == raw:
+        cached = self._specs.setdefault(data.get("ServiceID", ""), deque(maxlen=CACHED_SPECS_MAX))
+        for cached_raw, spec in cached:
+            if cached_raw == raw:
                 return spec
         spec = _task_spec_of(raw)
         if service is not None:  # one object for equal specs: they are compared often
             for candidate in (service.spec, service.previous_spec):
                 if candidate is not None and candidate.task == spec:
                     spec = candidate.task
-        known.appendleft((raw, spec))
+        cached.appendleft((raw, spec))
         return spec
 
 

@@ -75,12 +75,12 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
 
     Raises ``InvalidArgument`` where Docker's conversion fails.
     """
-    raw, placing = data.pointer("Resources"), data.pointer("Placement")
-    resources = _resources_of(raw) if raw is not None else NO_RESOURCES
-    placement = _placement_of(placing) if placing is not None else NO_PLACEMENT
+    resources_data, placement_data = data.pointer("Resources"), data.pointer("Placement")
+    resources = _resources_of(resources_data) if resources_data is not None else NO_RESOURCES
+    placement = _placement_of(placement_data) if placement_data is not None else NO_PLACEMENT
     restart = data.pointer("RestartPolicy")
-    empty_parts = _empty_resources(raw, resources) if raw is not None else []
-    empty_parts += [PLACEMENT] if placing is not None and placement == NO_PLACEMENT else []
+    empty_parts = _empty_resources(resources_data, resources) if resources_data is not None else []
+    empty_parts += [PLACEMENT] if placement_data is not None and placement == NO_PLACEMENT else []
     empty_parts += [WINDOW] if restart is not None and restart.given("Window") == 0 else []
     empty_parts += filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))
     return TaskSpec(
@@ -222,18 +222,18 @@ def generic_of(entries: list[GoStruct]) -> tuple[GenericResource, ...]:
 
 
 def _show_resources(spec: TaskSpec) -> dict[str, Any] | None:
-    wanted, empty_parts = spec.resources, spec.given
+    resources, empty_parts = spec.resources, spec.given
     limits = omitempty(
-        NanoCPUs=wanted.limits.nano_cpus,
-        MemoryBytes=wanted.limits.memory_bytes,
-        Pids=wanted.limits.pids or (spec.container.pids_limit if spec.container else 0),
+        NanoCPUs=resources.limits.nano_cpus,
+        MemoryBytes=resources.limits.memory_bytes,
+        Pids=resources.limits.pids or (spec.container.pids_limit if spec.container else 0),
     )
-    reservations = show_resources(wanted.reservations)
+    reservations = show_resources(resources.reservations)
     document = nonnull(
         Limits=limits if limits or LIMITS in empty_parts else None,
         Reservations=reservations if reservations or RESERVATIONS in empty_parts else None,
-        SwapBytes=wanted.swap_bytes,
-        MemorySwappiness=wanted.memory_swappiness,
+        SwapBytes=resources.swap_bytes,
+        MemorySwappiness=resources.memory_swappiness,
     )
     return document if document or RESOURCES in empty_parts else None
 

@@ -1,5 +1,6 @@
 """Internal: the routes that cover both a container engine's objects and the swarm's.
 
-``containers`` and ``networks`` answer them, ``standalone`` attaches the engine's containers to
-overlay networks, and ``records`` stores which networks these containers use.
+``routes`` answers them, and ``containers`` rewrites the engine's answers about containers.
+``standalone`` and ``wiring`` attach the engine's containers to overlay networks, and ``records``
+stores which networks these containers use.
 """

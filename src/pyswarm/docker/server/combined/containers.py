@@ -33,7 +33,7 @@ LOCAL_FILTERS = ("network", "publish", "expose", "is-task")
 """The filters that the engine cannot apply, because it lacks the data."""
 
 FROM_SPEC = ("PortBindings", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts", "Isolation")
-CACHED_MAX = 4096  # images whose ports, and holders whose owners, are remembered
+CACHED_MAX = 4096  # the size of each cache: the ports of images, and the owners of holders
 
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 
@@ -210,8 +210,10 @@ class ContainerViews:
         for reference, settings in record.endpoints.items() if record is not None else ():
             network = lookup(reference)
             name = network.spec.name if network is not None else reference
-            unused = NetworkAttachment(network.id if network else ids.get(name, ""))
-            endpoint = networks.setdefault(name, show_endpoint(unused, "", id) | {"EndpointID": ""})
+            empty_attachment = NetworkAttachment(network.id if network else ids.get(name, ""))
+            endpoint = networks.setdefault(
+                name, show_endpoint(empty_attachment, "", id) | {"EndpointID": ""}
+            )
             endpoint["Aliases"] = [*items(settings.get("Aliases")), id[:12]]
             endpoint["IPAMConfig"] = settings.get("IPAMConfig") or endpoint.get("IPAMConfig")
         return dict(sorted(networks.items()))

@@ -135,8 +135,12 @@ class CombinedRoutes:
     async def _list_containers(self, call: Exchange) -> Response:
         query, filters = call.query, call.filters
         matches = row_filter(filters)
-        others = {n: dict.fromkeys(v, True) for n, v in filters.items() if n not in LOCAL_FILTERS}
-        query["filters"] = [json.dumps(others)]
+        engine_filters = {
+            name: dict.fromkeys(values, True)
+            for name, values in filters.items()
+            if name not in LOCAL_FILTERS
+        }
+        query["filters"] = [json.dumps(engine_filters)]
         # The engine would count holders, and rows that the filters here reject, against a limit.
         limit = int(text) if (text := query.get("limit", [""])[0]).isdecimal() else 0
         if limit:
@@ -182,30 +186,39 @@ class CombinedRoutes:
         engine_networks = [
             self._as_swarm_network(network) for network in items(await call.from_engine())
         ]
-        listed = json.loads(swarm_response.body)
-        swarm = [network for network in listed if network["Scope"] == "swarm"]
-        ids, names = (
-            {network["Id"] for network in swarm},
-            {network["Name"] for network in engine_networks},
-        )
+        swarm_listing = json.loads(swarm_response.body)
+        swarm = [network for network in swarm_listing if network["Scope"] == "swarm"]
+        ids = {network["Id"] for network in swarm}
+        names = {network["Name"] for network in engine_networks}
         scopes = call.filters.get("scope", ())
         engine_networks = [
-            n
-            for n in engine_networks
-            if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)
+            network
+            for network in engine_networks
+            if network["Id"] not in ids and (not scopes or network["Scope"] in scopes)
         ]
-        # Every node of Docker's has the gateway, but the engine gets it only when it is needed.
+        # Every Docker node has the gateway network, but here it is created only on demand.
         gateway = [
-            network for network in listed if network["Name"] == GATEWAY and GATEWAY not in names
+            network
+            for network in swarm_listing
+            if network["Name"] == GATEWAY and GATEWAY not in names
         ]
         return json_response([*swarm, *engine_networks, *gateway])
 
-    def _as_swarm_network(self, found: dict[str, Any]) -> dict[str, Any]:
+    def _as_swarm_network(self, engine_network: dict[str, Any]) -> dict[str, Any]:
         """Show the engine's network for a node-local network of the swarm as that network."""
-        network = self.standalone.wiring.swarm_network(found["Name"])
-        if network is None or not network.is_node_local or network.spec.name != found["Name"]:
-            return found
-        return {**found, "Id": network.id, "Scope": "swarm", "Labels": dict(network.spec.labels)}
+        network = self.standalone.wiring.swarm_network(engine_network["Name"])
+        if (
+            network is None
+            or not network.is_node_local
+            or network.spec.name != engine_network["Name"]
+        ):
+            return engine_network
+        return {
+            **engine_network,
+            "Id": network.id,
+            "Scope": "swarm",
+            "Labels": dict(network.spec.labels),
+        }
 
     async def _find_in_swarm(self, call: Exchange, reference: str) -> Mapping[str, Any]:
         """Return the swarm's network for a reference; empty if it is the engine's or unknown."""
@@ -214,8 +227,8 @@ class CombinedRoutes:
         if swarm_response.status != 200 or network["Scope"] != "swarm":
             return {}
         is_prefix = reference not in (network["Id"], network["Name"])
-        is_theirs = is_prefix and await local_networks.find_network(self._client, reference)
-        return {} if is_theirs else network
+        belongs_to_engine = is_prefix and await local_networks.find_network(self._client, reference)
+        return {} if belongs_to_engine else network
 
     async def _inspect_network(self, call: Exchange, reference: str) -> Response:
         await self.standalone.release_ended()  # Compose removes only a network that looks unused
@@ -241,15 +254,15 @@ class CombinedRoutes:
             elif engine_answer["Name"] != "none":
                 with suppress(NoSuchObject):
                     owner = await self.views.owner(endpoint["Name"].removeprefix(HOLDER_NAME))
-                    named = await self._client.ask("GET", f"/containers/{owner or id}/json")
-                    endpoints[named["Id"]] = {**endpoint, "Name": named["Name"].lstrip("/")}
+                    container = await self._client.ask("GET", f"/containers/{owner or id}/json")
+                    endpoints[container["Id"]] = {**endpoint, "Name": container["Name"].lstrip("/")}
         return json_response({**self._as_swarm_network(engine_answer), "Containers": endpoints})
 
     async def _create_network(self, call: Exchange) -> Response:
-        wanted = call.json()
-        name = str(wanted.get("Name") or "")
+        body = call.json()
+        name = str(body.get("Name") or "")
         conflict = Refused(409, f"network with name {name} already exists")
-        if wanted and wanted.get("Driver") != "overlay" and wanted.get("Scope") != "swarm":
+        if body and body.get("Driver") != "overlay" and body.get("Scope") != "swarm":
             if name and (await self._find_in_swarm(call, name)).get("Name") == name:
                 raise conflict
             return await call.to_engine()

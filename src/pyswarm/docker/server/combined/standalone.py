@@ -94,7 +94,7 @@ class StandaloneContainers:
             return None
         record.config = {name: config[name] for name in MOVED_CONFIG if config.get(name)}
         record.host_config = {name: host.pop(name) for name in MOVED_HOST_CONFIG if name in host}
-        body = {name: endpoint for name, endpoint in config.items() if name not in MOVED_CONFIG}
+        body = {name: value for name, value in config.items() if name not in MOVED_CONFIG}
         body |= {"HostConfig": {**host, "NetworkMode": f"container:{record.holder}"}}
         body.pop("NetworkingConfig", None)
         with trio.CancelScope(shield=True):
@@ -173,9 +173,9 @@ class StandaloneContainers:
         async with self._lock_for_change(details["Id"]):
             record = self.records.all.get(details["Id"]) or ContainerRecord(details["Id"])
             remaining = {
-                n: endpoint
-                for n, endpoint in record.endpoints.items()
-                if n not in (name, reference)
+                network: endpoint
+                for network, endpoint in record.endpoints.items()
+                if network not in (name, reference)
             }
             if remaining != record.endpoints:
                 await self._change(record, remaining)
@@ -340,14 +340,14 @@ def _restart_failed_without_holder(record: ContainerRecord, details: Mapping[str
 
 def _validate_endpoint(settings: Any) -> dict[str, Any]:
     """Return a client's ``EndpointSettings``, which the engine may never see and check."""
-    details = dict(fields(settings))
-    aliases, ipam = details.get("Aliases") or [], details.get("IPAMConfig") or {}
+    endpoint = dict(fields(settings))
+    aliases, ipam = endpoint.get("Aliases") or [], endpoint.get("IPAMConfig") or {}
     if not isinstance(aliases, list) or not all(isinstance(alias, str) for alias in aliases):
         raise Refused(400, "invalid endpoint settings: Aliases must be a list of strings")
     keys = ("IPv4Address", "IPv6Address")
     if not isinstance(ipam, dict) or not all(isinstance(ipam.get(k) or "", str) for k in keys):
         raise Refused(400, "invalid endpoint settings: IPAMConfig must have addresses as strings")
-    return details
+    return endpoint
 
 
 def _ignored_setting_warnings(network: str, settings: Mapping[str, Any]) -> list[str]:

@@ -87,11 +87,11 @@ class Wiring:
                 return name, False
         return reference if network is None else network.spec.name, self._node() is not None
 
-    # -- up
+    # -- setting up
 
     async def set_up(self, record: ContainerRecord, details: Mapping[str, Any]) -> None:
-        """Give networks to the container that the engine describes as ``details``. One without a
-        holder gets its interfaces only once it runs."""
+        """Set up the networks of the container that the engine describes as ``details``. A
+        container without a holder gets its interfaces only once it is running."""
         overlays: dict[str, Mapping[str, Any]] = {}
         others: dict[str, Mapping[str, Any]] = {}
         for reference, settings in record.endpoints.items():
@@ -135,13 +135,13 @@ class Wiring:
                 raise Refused(404, f"network {next(iter(overlays))} not found")
             return ()
         if overlays and not node.overlay.is_on:
-            lacks = node.machine.agent.description.engine_labels.get(NO_OVERLAY_LABEL)
-            reason = lacks or "this node has no overlay networking"
+            missing_support = node.machine.agent.description.engine_labels.get(NO_OVERLAY_LABEL)
+            reason = missing_support or "this node has no overlay networking"
             raise Refused(501, f"Could not attach to network {next(iter(overlays))}: {reason}")
         configs = [_config(name, settings, names) for name, settings in overlays.items()]
         spec = TaskSpec(attachment=AttachmentSpec(container_id), networks=tuple(configs))
-        is_requested = self._requested.get(container_id, TaskSpec(attachment=spec.attachment))
-        if is_requested != spec or _attached_networks(node, container_id, overlays) is None:
+        last_requested = self._requested.get(container_id, TaskSpec(attachment=spec.attachment))
+        if last_requested != spec or _attached_networks(node, container_id, overlays) is None:
             self._requested[container_id] = TaskSpec()  # the outcome is unknown until it answers
             try:
                 await node.request(SetAttachments(node.machine.node_id, spec))
@@ -175,13 +175,13 @@ class Wiring:
             else:
                 await self._provide_gateway(_endpoints(holder))
             holder = await self._holders.start(record.holder)
-        has = _endpoints(holder)
-        if has.keys() == endpoints.keys():
+        current = _endpoints(holder)
+        if current.keys() == endpoints.keys():
             return fields(holder)
         await self._provide_gateway(endpoints)
-        missing = {name: endpoint for name, endpoint in endpoints.items() if name not in has}
+        missing = {name: endpoint for name, endpoint in endpoints.items() if name not in current}
         await local_networks.connect(self._client, record.holder, missing)
-        for name in [name for name in has if name not in endpoints]:
+        for name in [name for name in current if name not in endpoints]:
             body = {"Container": record.holder}
             await self._client.ask("POST", f"/networks/{quote(name)}/disconnect", None, body)
         return fields(await self._client.ask("GET", path))
@@ -215,7 +215,7 @@ class Wiring:
                     body["Options"] = {"com.docker.network.bridge.enable_icc": "false"}
                 await self._client.ask("POST", "/networks/create", None, body)
 
-    # -- down
+    # -- tearing down
 
     async def tear_down(self, record: ContainerRecord, *, is_removed: bool) -> None:
         """Release the ports and addresses of a container that does not run."""
@@ -249,12 +249,12 @@ def _attached_networks(
         for network in task.networks
     ]
     networks = [network for network in node.machine.agent.networks if network.id in ids]
-    meant = [
+    referenced_ids = [
         next((network.id for network in networks if network.spec.name == reference), None)
         or next((network.id for network in networks if network.id.startswith(reference)), None)
         for reference in references
     ]
-    return networks if set(meant) == set(ids) else None
+    return networks if set(referenced_ids) == set(ids) else None
 
 
 def _config(
@@ -294,11 +294,11 @@ def _write_hosts(
     if any(mount.get("Destination") == "/etc/hosts" for mount in items(owner.get("Mounts"))):
         return  # the file is the user's
     text = read_network_file(owner, "HostsPath")
-    hidden = fields(owner, "NetworkSettings", "Networks", GATEWAY).get("IPAddress")
+    gateway_address = fields(owner, "NetworkSettings", "Networks", GATEWAY).get("IPAddress")
     lines = [
         line
         for line in text.splitlines()
-        if not line.endswith(HOSTS_LINE_SUFFIX) and line.split()[:1] != [hidden]
+        if not line.endswith(HOSTS_LINE_SUFFIX) and line.split()[:1] != [gateway_address]
     ]
     name = config.get("Hostname")
     lines += [f"{address}\t{name}{HOSTS_LINE_SUFFIX}" for address in addresses]
