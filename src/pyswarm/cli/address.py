@@ -188,8 +188,8 @@ def engine_of(address: str) -> EngineAddress:
     _refuse_replicas(address)
     if _is_state_dir(address):
         return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
-    beside = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
-    return find_engine(f"unix://{beside}" if beside.is_socket() else address)
+    daemon_api_socket = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
+    return find_engine(f"unix://{daemon_api_socket}" if daemon_api_socket.is_socket() else address)
 
 
 @contextmanager

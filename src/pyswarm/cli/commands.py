@@ -254,13 +254,13 @@ def plan(file: str, as_json: bool) -> None:
             hint=f"`pyswarm stack diff -c {shlex.quote(file)} NAME` shows where its tasks would "
             "start in your swarm, without changing anything",
         )
-    made = parse_plan(data, name).run()
+    result = parse_plan(data, name).run()
     if as_json:
-        print_json(plan_to_dict(made))
+        print_json(plan_to_dict(result))
         return
-    print_report(made)
-    for waiting in dict.fromkeys(pending.service for pending in made.pending):
-        print_report(f"{waiting}: {made.explain(waiting)}", err=True)
+    print_report(result)
+    for waiting in dict.fromkeys(pending.service for pending in result.pending):
+        print_report(f"{waiting}: {result.explain(waiting)}", err=True)
 
 
 @pyswarm.command()
@@ -275,13 +275,13 @@ def backup(source: Path, target: Path, stale: bool, as_json: bool) -> None:
     control socket. No key is needed, and encrypted data stays encrypted. To back up a manager that
     is embedded in a program, call `await cluster.backup(path)`.
     """
-    made = _back_up(source, target, stale)
+    written = _back_up(source, target, stale)
     if as_json:
-        result = {"path": str(made.path), "files": len(made.files), "bytes": made.size}
-        print_json({**result, "locked": made.locked})
+        result = {"path": str(written.path), "files": len(written.files), "bytes": written.size}
+        print_json({**result, "locked": written.locked})
         return
-    print_line(f"{made.path}: {len(made.files)} files, {made.size} bytes")
-    if made.locked:
+    print_line(f"{written.path}: {len(written.files)} files, {written.size} bytes")
+    if written.locked:
         print_line("It is locked: keep the swarm's unlock key too, in another place.")
 
 

@@ -21,10 +21,12 @@ def names_of(collection: str) -> Completer:
         try:
             with connected(ctx.params.get("control") or "") as cluster:
                 # A stale read does not make the shell wait for a leader.
-                names = [one.name for one in getattr(cluster, collection).list(stale=True)]
+                names = [handle.name for handle in getattr(cluster, collection).list(stale=True)]
         except (SwarmError, OSError):
             return []
-        return sorted({one for one in names if one.startswith(prefix) and printable(one) == one})
+        return sorted(
+            {name for name in names if name.startswith(prefix) and printable(name) == name}
+        )
 
     return complete
 

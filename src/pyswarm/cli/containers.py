@@ -55,20 +55,24 @@ async def _container_id(client: EngineClient, reference: str) -> str:
         task = labels[f"{LABEL}task.name"]
         return reference in (labels[f"{LABEL}service.name"], task, task.rpartition(".")[0])
 
-    def begins_id(container: Mapping[str, Any]) -> bool:
+    def has_id_prefix(container: Mapping[str, Any]) -> bool:
         ids = (container["Id"], container["Labels"][f"{LABEL}task.id"])
-        return bool(reference) and any(one.startswith(reference) for one in ids)
+        return bool(reference) and any(id.startswith(reference) for id in ids)
 
     listed = items(await client.ask("GET", "/containers/json"))
-    tasks = [one for one in listed if f"{LABEL}task.name" in fields(one, "Labels")]
-    tasks.sort(key=lambda one: one["Labels"][f"{LABEL}task.name"])
-    found = [one for one in tasks if is_named(one["Labels"])][:1] or [*filter(begins_id, tasks)]
-    if not found:
+    tasks = [
+        container for container in listed if f"{LABEL}task.name" in fields(container, "Labels")
+    ]
+    tasks.sort(key=lambda container: container["Labels"][f"{LABEL}task.name"])
+    matches = [container for container in tasks if is_named(container["Labels"])][:1] or [
+        *filter(has_id_prefix, tasks)
+    ]
+    if not matches:
         raise NotFound(f"no task of {reference} runs on this node")
-    if len(found) > 1:
-        names = ", ".join(one["Labels"][f"{LABEL}task.name"] for one in found)
+    if len(matches) > 1:
+        names = ", ".join(entry["Labels"][f"{LABEL}task.name"] for entry in matches)
         raise InvalidArgument(f"{reference} is ambiguous", hint=f"choose one of {names}")
-    return str(found[0]["Id"])
+    return str(matches[0]["Id"])
 
 
 @contextmanager
@@ -79,7 +83,7 @@ def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
     except NotFound as error:
         error.hint = "`pyswarm ps` on a manager shows where tasks run"
         with suppress(SwarmError), connected(control) as cluster:
-            names = {one.id: one.name for one in cluster.nodes.list(stale=True)}
+            names = {node.id: node.name for node in cluster.nodes.list(stale=True)}
             nodes = {
                 names.get(task.node_id, task.node_id)
                 for task in cluster.tasks.running(stale=True)
@@ -219,7 +223,7 @@ def inspect(reference: str, control: str, as_json: bool) -> None:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")
 
     with _naming_other_nodes(control, reference):
-        print_inspected([_with_engine(control, read)], lambda one: one, pretty=False)
+        print_inspected([_with_engine(control, read)], lambda details: details, pretty=False)
 
 
 container: click.Group = click.Group(
@@ -240,10 +244,15 @@ def volume() -> None:
 @JSON
 def ls(quiet: bool, control: str, as_json: bool) -> None:
     """List the volumes."""
-    found = _with_engine(control, lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
+    volumes = _with_engine(control, lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
     rows = [
-        {"id": x["Name"], "name": x["Name"], "driver": x["Driver"], "mountpoint": x["Mountpoint"]}
-        for x in found
+        {
+            "id": entry["Name"],
+            "name": entry["Name"],
+            "driver": entry["Driver"],
+            "mountpoint": entry["Mountpoint"],
+        }
+        for entry in volumes
     ]
     print_rows(rows, "name", "driver", "mountpoint", quiet=quiet)
 

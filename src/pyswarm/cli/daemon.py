@@ -34,50 +34,50 @@ TLS_OPTIONS = ("tlsverify", "tlscacert", "tlscert", "tlskey")
 
 def resources(given: tuple[str, ...]) -> tuple[GenericResource, ...]:
     """Parse ``gpu=2``, a count, and ``gpu=A``, a name. Raises ``click.BadParameter``."""
-    found: dict[str, GenericResource] = {}
+    by_kind: dict[str, GenericResource] = {}
     for text in given:
         kind, _, value = text.partition("=")
-        known = found.get(kind)
+        existing = by_kind.get(kind)
         is_count = value.isascii() and value.isdigit()
-        if not kind or not value or (known is not None and (is_count or known.count)):
+        if not kind or not value or (existing is not None and (is_count or existing.count)):
             raise click.BadParameter(
                 f"{text!r}: expected a single count such as gpu=2, or gpu=NAME for each "
                 "named resource",
                 param_hint="--generic-resource",
             )
         if is_count:
-            found[kind] = GenericResource(kind, count=int(value))
+            by_kind[kind] = GenericResource(kind, count=int(value))
         else:
-            names = known.names if known is not None else ()
-            found[kind] = GenericResource(kind, names=(*names, value))
-    return tuple(found.values())
+            names = existing.names if existing is not None else ()
+            by_kind[kind] = GenericResource(kind, names=(*names, value))
+    return tuple(by_kind.values())
 
 
 def images(given: tuple[str, ...]) -> dict[str, Image]:
     """Parse images such as ``nginx=sleep infinity``. Raises ``click.BadParameter``."""
-    found = {}
+    by_name = {}
     for text in given:
         name, equals, command = text.partition("=")
         try:
             if not name or not equals:
                 raise ValueError("NAME=COMMAND")
-            found[name] = Image(command=tuple(shlex.split(command)))
+            by_name[name] = Image(command=tuple(shlex.split(command)))
         except ValueError as problem:
             raise click.BadParameter(f"{text!r}: {problem}", param_hint="--image") from None
-    return found
+    return by_name
 
 
 def registries(given: tuple[str, ...]) -> tuple[str, ...]:
     """Parse registries' hosts and networks. Raises ``click.BadParameter``."""
-    found = tuple(text.strip().lower().rpartition("://")[2].rstrip("/") for text in given)
-    for text, host in zip(given, found, strict=True):
+    hosts = tuple(text.strip().lower().rpartition("://")[2].rstrip("/") for text in given)
+    for text, host in zip(given, hosts, strict=True):
         try:
             if "/" in host or not host:
                 ip_network(host, strict=False)
         except ValueError:
             problem = f"{text!r}: expected HOST, HOST:PORT or a network such as 10.1.0.0/16"
             raise click.BadParameter(problem, param_hint="--insecure-registry") from None
-    return found
+    return hosts
 
 
 def load_plugins(name: str) -> dict[str, object]:
@@ -87,12 +87,12 @@ def load_plugins(name: str) -> dict[str, object]:
     except ImportError as error:
         problem = f"{error}; install the module, or add its directory to PYTHONPATH"
         raise click.BadParameter(problem, param_hint="--plugins") from None
-    found = {key: getattr(module, key) for key in PLUGIN_OPTIONS if hasattr(module, key)}
-    if not found:
+    plugins = {key: getattr(module, key) for key in PLUGIN_OPTIONS if hasattr(module, key)}
+    if not plugins:
         problem = f"{name} defines none of {', '.join(PLUGIN_OPTIONS)}"
         raise click.BadParameter(problem, param_hint="--plugins")
-    with_checked_plugins(found)
-    return found
+    with_checked_plugins(plugins)
+    return plugins
 
 
 def tls_files(options: Mapping[str, Any]) -> TlsFiles | None:
@@ -152,11 +152,11 @@ def run(options: dict[str, Any]) -> None:
     name = trimmed(options["hostname"])
     if name == "":
         raise click.BadParameter("it must not be empty", param_hint="--hostname")
-    engine, named = options["engine"] or "", images(options["image"])
+    engine, named_images = options["engine"] or "", images(options["image"])
     host = HostConfig(
         state_dir=state_dir,
         executor=executor_maker(
-            options["executor"], state_dir, generic, named, engine, options["live_restore"]
+            options["executor"], state_dir, generic, named_images, engine, options["live_restore"]
         ),
         name=name,
         labels=pairs(options["label"], "--label"),

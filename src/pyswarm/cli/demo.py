@@ -76,8 +76,8 @@ class Demonstration:
         self.screen.step(2, f"kill -9 {victim.pid} ({victim.name.rpartition('.')[0]}) from outside")
         os.kill(victim.pid, signal.SIGKILL)
         await self.until(lambda: self.is_replaced(web, victim), "the task is replaced")
-        again = next(one for one in await web.running() if one.slot == victim.slot)
-        self.screen.say(f"slot {again.slot} runs again: pid {again.pid}")
+        replacement = next(task for task in await web.running() if task.slot == victim.slot)
+        self.screen.say(f"slot {replacement.slot} runs again: pid {replacement.pid}")
 
     async def crash_the_leader(self, web: ServiceHandle) -> None:
         """Crash the leader: its processes end, the others run on, and another manager leads."""
@@ -91,11 +91,13 @@ class Demonstration:
             "clock", image="host", command=CLOCK, replicas=2, restart_delay=1.0
         )
         self.screen.say("the next command was accepted by the new leader")
-        gone = [task for task in lost.values() if not is_alive(task.pid)]
-        self.screen.say(f"{len(gone)} of its {len(lost)} processes ended with it")
+        ended = [task for task in lost.values() if not is_alive(task.pid)]
+        self.screen.say(f"{len(ended)} of its {len(lost)} processes ended with it")
         await self.until(lambda: self.are_elsewhere(web, lost), "its tasks run elsewhere")
-        same = [task for task in await web.running() if task.id in before and is_alive(task.pid)]
-        self.screen.say(f"{len(same)} processes on the other nodes ran on, untouched")
+        survivors = [
+            task for task in await web.running() if task.id in before and is_alive(task.pid)
+        ]
+        self.screen.say(f"{len(survivors)} processes on the other nodes ran on, untouched")
         await self.show_places(web)
         await self.converged(clock)
         await self.swarm.restart(name)
@@ -224,7 +226,7 @@ class Demonstration:
     async def is_replaced(self, service: ServiceHandle, victim: TaskHandle) -> bool:
         """Whether another task runs in the victim's slot."""
         running = await service.running()
-        return any(one.slot == victim.slot and one.id != victim.id for one in running)
+        return any(task.slot == victim.slot and task.id != victim.id for task in running)
 
     async def are_elsewhere(self, service: ServiceHandle, lost: dict[str, Any]) -> bool:
         """Whether every slot of the lost tasks has another task that runs."""
@@ -287,7 +289,9 @@ def run() -> None:
             interrupted = True
             screen.step(9, "interrupted: stop everything")
         left = sorted(pid for pid in pids if is_alive(pid))
-        threads = [one.name for one in threading.enumerate() if one is not threading.main_thread()]
+        threads = [
+            thread.name for thread in threading.enumerate() if thread is not threading.main_thread()
+        ]
         threads = [name for name in threads if not name.startswith("Trio thread")]
         if left or threads:
             raise SystemExit(f"left behind: processes {left}, threads {threads}")

@@ -35,17 +35,17 @@ MOUNT_FIELDS = (
 
 def _fields(text: str, what: str, known: Collection[str]) -> dict[str, str]:
     """Parse ``key=value,…``, which must include a ``target``. A key alone is true."""
-    found = {}
+    fields = {}
     for part in text.split(","):
         key, sign, value = part.partition("=")
         key = ALIASES.get(key.lower(), key.lower())
         if key not in known:
             hint = f"the fields are {', '.join(known)}"
             raise InvalidArgument(f"a {what} has no field {shown(key)}", hint=hint)
-        found[key] = value if sign else "true"
-    if not found.get("target"):
+        fields[key] = value if sign else "true"
+    if not fields.get("target"):
         raise InvalidArgument(f"the {what} {shown(text)} has no target")
-    return found
+    return fields
 
 
 def _is_true(fields: dict[str, str], key: str) -> bool:
@@ -114,6 +114,9 @@ def env_file(path: str) -> list[str]:
     from pyswarm.document.reader import SIZE_MAX
 
     with open(path, "rb") as file:
-        found = literal_variables(file.read(SIZE_MAX + 1), path, "write NAME=VALUE")
-    values = {name: os.environ.get(name) if x is None else x for name, (x, _) in found.items()}
+        variables = literal_variables(file.read(SIZE_MAX + 1), path, "write NAME=VALUE")
+    values = {
+        name: os.environ.get(name) if value is None else value
+        for name, (value, _) in variables.items()
+    }
     return [f"{name}={value}" for name, value in values.items() if value is not None]

@@ -45,7 +45,7 @@ FILTERS = ("type", "event", "service", "node")
 def events(filters: tuple[str, ...], after: str | None, control: str, as_json: bool) -> None:
     """Print changes in the swarm as they happen, until Ctrl-C."""
     wanted: dict[str, list[Any]] = {}
-    for key, _, value in (one.partition("=") for one in filters):
+    for key, _, value in (text.partition("=") for text in filters):
         if key not in FILTERS or not value:
             raise click.UsageError(f"--filter takes KEY=VALUE with the keys {', '.join(FILTERS)}")
         wanted.setdefault(key, []).append(value)
@@ -104,15 +104,15 @@ def objects(
     """
     with connected(control) as cluster:
         if kind and name:
-            found = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale)
-            print_objects(found.to_dict(), pretty=pretty)
+            handle = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale)
+            print_objects(handle.to_dict(), pretty=pretty)
             return
-        only_stale = {"stale": True} if stale else {}  # older daemons do not know the keyword
-        kinds = [kind] if kind else cluster.object_kinds(**only_stale)
+        stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
+        kinds = [kind] if kind else cluster.object_kinds(**stale_option)
         rows = [
-            x.to_dict()
-            for one in kinds
-            for x in cluster.objects(_AnySpec, kind=one).list(stale=stale)
+            obj.to_dict()
+            for each_kind in kinds
+            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale)
         ]
 
     def status(row: dict[str, Any]) -> str:

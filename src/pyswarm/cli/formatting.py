@@ -72,7 +72,7 @@ def template_fields(row: Mapping[str, Any]) -> dict[str, Any]:
 
 def _flat(value: Any) -> Any:
     if isinstance(value, Mapping):
-        value = [f"{key}={one}" for key, one in value.items()]
+        value = [f"{key}={content}" for key, content in value.items()]
     if isinstance(value, list | tuple):
         value = ",".join(value)
     # A newline or tab in a label must not forge a row or a column.

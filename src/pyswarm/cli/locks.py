@@ -26,15 +26,15 @@ def lock() -> None:
 def ls(name: str | None, stale: bool, control: str, as_json: bool) -> None:
     """List the holders and waiters of all locks, or of the lock NAME."""
     with connected(control) as cluster:
-        found = cluster.locks.list(name, stale=stale)
-        hostnames = {one.id: one.hostname for one in cluster.nodes.list(stale=stale)}
+        locks = cluster.locks.list(name, stale=stale)
+        hostnames = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
     rows = [
         {
-            **one.to_dict(),
-            "state": "held" if one.is_held else "waiting",
-            "node": hostnames.get(one.node_id, one.node_id),
+            **lock.to_dict(),
+            "state": "held" if lock.is_held else "waiting",
+            "node": hostnames.get(lock.node_id, lock.node_id),
         }
-        for one in found
+        for lock in locks
     ]
     print_rows(rows, "name", "state", "node", "pid", "limit", ttl, created)
 

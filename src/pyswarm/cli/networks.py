@@ -67,29 +67,31 @@ def create(
         _by_subnet(subnet, gateway, "gateway"),
         _by_subnet(subnet, ip_range, "ip-range"),
     )
-    configs = [IPAMConfig(one, ranges.get(one, ""), gateways.get(one, "")) for one in subnet]
+    configs = [IPAMConfig(cidr, ranges.get(cidr, ""), gateways.get(cidr, "")) for cidr in subnet]
     options["ipam"] = IPAMOptions(ipam_driver, tuple(configs))
     options |= {"driver_options": pairs(opt, "--opt"), "labels": pairs(label, "--label")}
     with connected(control, write=True) as cluster:
-        made = cluster.networks.create(name, **options)
-    for warning in made.warnings:
+        created = cluster.networks.create(name, **options)
+    for warning in created.warnings:
         print_warning(warning)
-    print_result({"id": made.id, "name": made.name, "subnets": made.subnets}, made.id)
+    print_result({"id": created.id, "name": created.name, "subnets": created.subnets}, created.id)
 
 
 def _by_subnet(subnets: tuple[str, ...], values: tuple[str, ...], flag: str) -> dict[str, str]:
     """Match each gateway or range with the subnet that contains it."""
-    found: dict[str, str] = {}
+    by_subnet: dict[str, str] = {}
     for value in values:
         try:
             part = ip_network(value, strict=False)
-            around = [one for one in subnets if part.overlaps(ip_network(one, strict=False))]
+            containing = [
+                subnet for subnet in subnets if part.overlaps(ip_network(subnet, strict=False))
+            ]
         except ValueError as error:
             raise click.UsageError(str(error)) from None
-        if not around or around[0] in found:
+        if not containing or containing[0] in by_subnet:
             raise click.UsageError(f"--{flag} {value} needs a --subnet of its own that contains it")
-        found[around[0]] = value
-    return found
+        by_subnet[containing[0]] = value
+    return by_subnet
 
 
 @network.command()
@@ -102,17 +104,19 @@ def _by_subnet(subnets: tuple[str, ...], values: tuple[str, ...], flag: str) -> 
 def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the networks."""
     with connected(control) as cluster:
-        found = sorted(cluster.networks.list(stale=stale, **filters), key=lambda one: one.name)
+        networks = sorted(
+            cluster.networks.list(stale=stale, **filters), key=lambda network: network.name
+        )
     rows = [
         {
-            "id": one.id,
-            "name": one.name,
-            "driver": one.spec.driver,
+            "id": network.id,
+            "name": network.name,
+            "driver": network.spec.driver,
             "scope": "swarm",
-            "subnets": list(one.subnets),
-            "labels": dict(one.spec.labels),
+            "subnets": list(network.subnets),
+            "labels": dict(network.spec.labels),
         }
-        for one in found
+        for network in networks
     ]
     print_rows(rows, "id", "name", "driver", "subnets", quiet=quiet)
 
@@ -127,15 +131,15 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
 def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about networks, as JSON."""
 
-    def to_engine_api(one: Network) -> dict[str, Any]:
+    def to_engine_api(network: Network) -> dict[str, Any]:
         from pyswarm.docker.api.convert.networks import show_network
         from pyswarm.docker.api.versions import MAX_VERSION
 
-        return show_network(one, MAX_VERSION)
+        return show_network(network, MAX_VERSION)
 
     with connected(control) as cluster:
-        found = for_each_name(names, lambda name: cluster.networks.get(name, stale=stale).value)
-    print_inspected(found, to_engine_api, pretty=pretty)
+        networks = for_each_name(names, lambda name: cluster.networks.get(name, stale=stale).value)
+    print_inspected(networks, to_engine_api, pretty=pretty)
 
 
 @network.command()

@@ -44,13 +44,13 @@ def _change(
     """Apply ``change`` to each named node. ``done`` is the word that reports a success."""
 
     def change_one(name: str) -> NodeHandle:
-        found = _get(cluster, name)
-        change(found)
-        return found
+        node = _get(cluster, name)
+        change(node)
+        return node
 
     with connected(control, write=True) as cluster:
         nodes = for_each_name(names, change_one)
-    print_result({done: [one.name for one in nodes]}, *(f"{one.name}: {done}" for one in nodes))
+    print_result({done: [node.name for node in nodes]}, *(f"{node.name}: {done}" for node in nodes))
 
 
 @node.command()
@@ -63,23 +63,23 @@ def _change(
 def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the nodes."""
     with connected(control) as cluster:
-        nodes = sorted(cluster.nodes.list(stale=stale, **filters), key=lambda one: one.name)
+        nodes = sorted(cluster.nodes.list(stale=stale, **filters), key=lambda node: node.name)
         managers = cluster.status().managers
-    leaders = {one.node_id for one in managers if one.is_leader}
-    lost = {one.node_id for one in managers if one.reachability == "unreachable"}
+    leaders = {manager.node_id for manager in managers if manager.is_leader}
+    unreachable = {manager.node_id for manager in managers if manager.reachability == "unreachable"}
     rows = [
         {
-            "id": one.id,
-            "hostname": one.name,
-            "status": str(one.state),
-            "availability": str(one.availability),
-            "role": str(one.role),
-            "leader": one.id in leaders,
-            "unreachable": one.id in lost,
-            "version": version_of(one.description),
-            "labels": dict(one.labels),
+            "id": node.id,
+            "hostname": node.name,
+            "status": str(node.state),
+            "availability": str(node.availability),
+            "role": str(node.role),
+            "leader": node.id in leaders,
+            "unreachable": node.id in unreachable,
+            "version": version_of(node.description),
+            "labels": dict(node.labels),
         }
-        for one in nodes
+        for node in nodes
     ]
 
     def role(row: dict[str, Any]) -> str:
@@ -113,15 +113,15 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
     """Print everything about nodes, as JSON."""
     with connected(control) as cluster:
         nodes = for_each_name(names, lambda name: _get(cluster, name, stale=stale).value)
-        managers = {one.node_id: one for one in cluster.status().managers}
+        managers = {manager.node_id: manager for manager in cluster.status().managers}
 
-    def to_engine_api(one: Node) -> dict[str, Any]:
+    def to_engine_api(node: Node) -> dict[str, Any]:
         from pyswarm.docker.api.convert.nodes import show_node
 
-        state = managers.get(one.id)
+        state = managers.get(node.id)
         if state is None:
-            return show_node(one, False, "unknown")
-        return show_node(one, state.is_leader, state.reachability)
+            return show_node(node, False, "unknown")
+        return show_node(node, state.is_leader, state.reachability)
 
     print_inspected(nodes, to_engine_api, pretty=pretty)
 
@@ -148,19 +148,19 @@ def update(
     as_json: bool,
 ) -> None:
     """Change a node's availability, role or labels."""
-    given = {"availability": availability, "desired_role": role}
-    fields: dict[str, Any] = {key: value for key, value in given.items() if value}
+    options = {"availability": availability, "desired_role": role}
+    fields: dict[str, Any] = {key: value for key, value in options.items() if value}
     labels = {**dict.fromkeys(label_rm), **pairs(label_add, "--label-add")}
     if not fields and not labels:
         raise click.UsageError("nothing would change: give --availability, --role or a label")
 
-    def change(one: NodeHandle) -> None:
-        if missing := [key for key in label_rm if key not in one.labels]:
-            raise NotFound(f"node {one.name} has no label {missing[0]}")
+    def change(node: NodeHandle) -> None:
+        if missing := [key for key in label_rm if key not in node.labels]:
+            raise NotFound(f"node {node.name} has no label {missing[0]}")
         if fields:  # first, because the swarm may refuse a change of the role
-            one.update(**fields)
+            node.update(**fields)
         if labels:
-            one.label(**labels)
+            node.label(**labels)
 
     _change(control, (name,), "updated", change)
 
@@ -201,7 +201,7 @@ def drain(
             moves = MoveProgress(cluster, [task.value for task in drained.tasks()])
             with show_progress(moves, quiet=quiet):
                 drained.drain(order=order, wait=True, timeout=timeout)
-                outcomes = [deadline.wait_converged(one) for one in moves.replicated()]
+                outcomes = [deadline.wait_converged(service) for service in moves.replicated()]
             check_outcomes(outcomes, f"{drained.name} is drained, but ")
     print_result({"drained": [drained.name]}, f"{drained.name}: drained")
 
@@ -215,7 +215,7 @@ def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
 
     Running tasks move back only with `pyswarm rebalance`.
     """
-    _change(control, names, "activated", lambda one: one.activate())
+    _change(control, names, "activated", lambda node: node.activate())
 
 
 @node.command()
@@ -224,7 +224,7 @@ def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @JSON
 def pause(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Give nodes no new tasks, and keep those that they have."""
-    _change(control, names, "paused", lambda one: one.pause())
+    _change(control, names, "paused", lambda node: node.pause())
 
 
 @node.command()
@@ -240,7 +240,7 @@ def label(
     changes: dict[str, str | None] = {**dict.fromkeys(removed), **pairs(labels, "KEY=VALUE")}
     if not changes:
         raise click.UsageError("nothing would change: give KEY=VALUE or --rm KEY")
-    _change(control, (name,), "labelled", lambda one: one.label(**changes))
+    _change(control, (name,), "labelled", lambda node: node.label(**changes))
 
 
 @node.command()
@@ -249,7 +249,7 @@ def label(
 @JSON
 def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Promote workers to managers."""
-    _change(control, names, "promoted", lambda one: one.promote())
+    _change(control, names, "promoted", lambda node: node.promote())
 
 
 @node.command()
@@ -258,7 +258,7 @@ def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @JSON
 def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
     """Demote managers to workers."""
-    _change(control, names, "demoted", lambda one: one.demote())
+    _change(control, names, "demoted", lambda node: node.demote())
 
 
 @node.command()
@@ -268,4 +268,4 @@ def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @JSON
 def rm(names: tuple[str, ...], force: bool, control: str, as_json: bool) -> None:
     """Remove workers that have left or are down."""
-    _change(control, names, "removed", lambda one: one.remove(force=force))
+    _change(control, names, "removed", lambda node: node.remove(force=force))

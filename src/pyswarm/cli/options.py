@@ -31,13 +31,13 @@ def filter_option(*more_keys: str) -> Callable[[Any], Any]:
     keys = ("id", "name", "label", *more_keys)
     known = ", ".join(keys)
 
-    def parse(ctx: click.Context, param: click.Parameter, given: Iterable[str]) -> dict[str, Any]:
-        found: dict[str, list[str]] = {}
-        for key, _, value in (one.partition("=") for one in given):
+    def parse(ctx: click.Context, param: click.Parameter, texts: Iterable[str]) -> dict[str, Any]:
+        filters: dict[str, list[str]] = {}
+        for key, _, value in (text.partition("=") for text in texts):
             if key not in keys or not value:
                 raise click.UsageError(f"--filter takes KEY=VALUE, with a key among {known}")
-            found.setdefault(key.replace("-", "_").replace(".", "_"), []).append(value)
-        return found
+            filters.setdefault(key.replace("-", "_").replace(".", "_"), []).append(value)
+        return filters
 
     return click.option(
         "-f",
@@ -82,24 +82,24 @@ def check_detach(detach: bool, *waiting: object) -> None:
 
 def pairs(given: Iterable[str], option: str) -> dict[str, str]:
     """Parse ``KEY=VALUE`` words; a missing value is empty. Raises ``click.BadParameter``."""
-    found = {}
+    parsed = {}
     for text in given:
         key, _, value = text.partition("=")
         if not key:
             raise click.BadParameter(f"{text!r} has no key", param_hint=option)
-        found[key] = value
-    return found
+        parsed[key] = value
+    return parsed
 
 
 def counts(given: Iterable[str], option: str, example: str = "SERVICE=N") -> dict[str, int]:
     """Parse words such as ``web=9``. Raises ``click.UsageError``."""
-    found = {}
+    parsed = {}
     for text in given:
         name, _, number = text.rpartition("=")
         try:
-            found[name] = int(number)
+            parsed[name] = int(number)
         except ValueError:
             name = ""
         if not name:
             raise click.UsageError(f"{option} takes {example}, not {text!r}")
-    return found
+    return parsed

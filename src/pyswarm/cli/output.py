@@ -112,11 +112,11 @@ class _WarningHandler(logging.Handler):
 @contextmanager
 def logs_as_warnings() -> Iterator[None]:
     """Print the library's log records as warnings, unless the program has configured logging."""
-    before, logging.lastResort = logging.lastResort, _WarningHandler()
+    previous, logging.lastResort = logging.lastResort, _WarningHandler()
     try:
         yield
     finally:
-        logging.lastResort = before
+        logging.lastResort = previous
 
 
 def print_output(text: str, *, err: bool = False) -> None:
@@ -161,10 +161,12 @@ def print_inspected(
     """Print objects in full, or each one through the template of ``--format``."""
     template = _template(has_other_format=pretty)
     if template is None:
-        print_objects([x if isinstance(x, dict) else x.to_dict() for x in objects], pretty=pretty)
+        print_objects(
+            [obj if isinstance(obj, dict) else obj.to_dict() for obj in objects], pretty=pretty
+        )
     else:
         print_output(
-            "".join(f"{expand_template(template, to_engine_api(one))}\n" for one in objects)
+            "".join(f"{expand_template(template, to_engine_api(obj))}\n" for obj in objects)
         )
 
 
@@ -185,7 +187,7 @@ def yaml_of(data: object) -> str:
         def ignore_aliases(self, data: Any) -> bool:
             return True
 
-    def text(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
+    def represent_string(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
         node = ScalarNode(value)
         node.plain = True
         style = "|" if "\n" in value else None if isinstance(node.value, str) else '"'
@@ -193,18 +195,18 @@ def yaml_of(data: object) -> str:
             style = '"'  # the only style that has escapes
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
-    Dumper.add_representer(str, text)
+    Dumper.add_representer(str, represent_string)
     Dumper.add_multi_representer(dict, yaml.SafeDumper.represent_dict)
     return yaml.dump(data, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=LINE_MAX)
 
 
 def _without_empty(value: Any) -> Any:
     if isinstance(value, list):
-        return [_without_empty(one) for one in value]
+        return [_without_empty(item) for item in value]
     if not isinstance(value, dict):
         return value
-    fields = {key: _pretty_field(key, one) for key, one in value.items()}
-    return {key: one for key, one in fields.items() if one not in (None, "", [], {})}
+    fields = {key: _pretty_field(key, content) for key, content in value.items()}
+    return {key: content for key, content in fields.items() if content not in (None, "", [], {})}
 
 
 def _pretty_field(key: str, value: Any) -> Any:
@@ -223,19 +225,21 @@ def print_rows(
 ) -> None:
     """Print a list as a table, as JSON or through ``--format``; with ``quiet``, only the ids.
 
-    ``extra_template_fields`` returns the fields of a row that Docker's templates have in addition.
+    ``extra_template_fields`` returns the additional fields of a row that Docker's templates offer.
     """
 
     def cell(row: dict[str, Any], column: Column) -> str:
         value = row[column] if isinstance(column, str) else column(row)
         if isinstance(value, dict):
-            return ", ".join(f"{key}={one}" for key, one in value.items())
+            return ", ".join(f"{key}={content}" for key, content in value.items())
         return ", ".join(value) if isinstance(value, list) else str(value)
 
     if (template := _template(has_other_format=quiet)) is not None:
         fields = [template_fields({**row, **extra_template_fields(row)}) for row in rows]
         if not template.startswith(TABLE):
-            print_output("".join(f"{expand_template(template, one)}\n" for one in fields))
+            print_output(
+                "".join(f"{expand_template(template, row_fields)}\n" for row_fields in fields)
+            )
         elif cells := table_cells(template, fields):
             table(cells[0], cells[1:])
     elif quiet:
@@ -244,8 +248,10 @@ def print_rows(
     elif wants_json():
         print_json(rows)
     else:
-        heads = [(one if isinstance(one, str) else one.__name__).upper() for one in columns]
-        table(heads, [[cell(row, one) for one in columns] for row in rows])
+        heads = [
+            (column if isinstance(column, str) else column.__name__).upper() for column in columns
+        ]
+        table(heads, [[cell(row, column) for column in columns] for row in rows])
 
 
 def format_time(seconds: float) -> str:
@@ -290,8 +296,11 @@ def print_tasks(
         retry = retry_note(task, now)
         if as_json:
             return task.err or retry
-        own, before = describe_problem(task), failed_before(retry, failures.get(task.id, ""))
-        return own if task.err else "; ".join(filter(None, (own, before)))
+        problem, earlier_failure = (
+            describe_problem(task),
+            failed_before(retry, failures.get(task.id, "")),
+        )
+        return problem if task.err else "; ".join(filter(None, (problem, earlier_failure)))
 
     now = time.time()
     rows = [

@@ -52,8 +52,8 @@ def _group(kind: str, summary: str) -> click.Group:
         with click.open_file(file, "rb") as data, connected(control, write=True) as cluster:
             if file == "-":
                 waiting_for(f"the content of the {kind} on standard input")
-            made = getattr(cluster, collection).create(name, data, **options)
-        print_result({"id": made.id, "name": made.name}, made.id)
+            handle = getattr(cluster, collection).create(name, data, **options)
+        print_result({"id": handle.id, "name": handle.name}, handle.id)
 
     @group.command(help=f"List the {collection}.")
     @filter_option()
@@ -64,10 +64,15 @@ def _group(kind: str, summary: str) -> click.Group:
     @JSON
     def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
         with connected(control) as cluster:
-            found = getattr(cluster, collection).list(stale=stale, **filters)
+            handles = getattr(cluster, collection).list(stale=stale, **filters)
         rows = [
-            {"id": x.id, "name": x.name, "created_at": x.created_at, "labels": dict(x.spec.labels)}
-            for x in found
+            {
+                "id": handle.id,
+                "name": handle.name,
+                "created_at": handle.created_at,
+                "labels": dict(handle.spec.labels),
+            }
+            for handle in handles
         ]
         print_rows(rows, "id", "name", created, "labels", quiet=quiet, extra_template_fields=_times)
 
@@ -83,22 +88,24 @@ def _group(kind: str, summary: str) -> click.Group:
     ) -> None:
         from pyswarm.docker.api.convert.payloads import show_config, show_secret
 
-        in_docker: dict[str, object] = {}
+        engine_api_json: dict[str, object] = {}
 
         def read(name: str) -> dict[str, Any]:
-            one = getattr(cluster, collection).get(name, stale=stale)
-            row: dict[str, Any] = one.to_dict()
+            handle = getattr(cluster, collection).get(name, stale=stale)
+            row: dict[str, Any] = handle.to_dict()
             if kind == "secret":
-                in_docker[one.id] = show_secret(one.value)
+                engine_api_json[handle.id] = show_secret(handle.value)
                 return row
             # A daemon of an older release does not know the keyword.
-            data = b"" if one.spec.driver else one.data(stale=True) if stale else one.data()
-            in_docker[one.id] = show_config(one.value, data)
+            data = (
+                b"" if handle.spec.driver else handle.data(stale=True) if stale else handle.data()
+            )
+            engine_api_json[handle.id] = show_config(handle.value, data)
             return row | {"data": data.decode(errors="replace") if pretty else to_json(data)}
 
         with connected(control) as cluster:
             rows = for_each_name(names, read)
-        print_inspected(rows, lambda row: in_docker[row["id"]], pretty=pretty)
+        print_inspected(rows, lambda row: engine_api_json[row["id"]], pretty=pretty)
 
     @group.command(help=f"Remove {collection} that no service uses.")
     @names_argument

@@ -65,8 +65,8 @@ class TaskProblem:
 
     def lines(self) -> list[str]:
         """Return the description, the output, and the time until the next attempt."""
-        rest = ceil(self.retry_at - time.time())
-        retry = [f"next attempt in {rest} s"] if rest > 0 else []
+        seconds_left = ceil(self.retry_at - time.time())
+        retry = [f"next attempt in {seconds_left} s"] if seconds_left > 0 else []
         return [self.text, *(f"| {line}" for line in self.output), *retry]
 
 
@@ -85,18 +85,19 @@ def diagnose(
     cluster: Cluster, task: Task, tasks: Iterable[Task], nodes: Mapping[str, str]
 ) -> TaskProblem:
     """Describe a task that failed or has no node. ``tasks`` are all tasks of its service."""
-    found = cluster.explain(task)
+    explanation = cluster.explain(task)
     if is_unplaced(task):
         return TaskProblem(
-            task.id, f"{short_task_name(task, nodes)} waits: {specific_reason(found) or task.err}"
+            task.id,
+            f"{short_task_name(task, nodes)} waits: {specific_reason(explanation) or task.err}",
         )
     waiting = (
-        one.start_after
-        for one in tasks
-        if slot_identity(one) == slot_identity(task) and one.desired_state is TaskState.READY
+        other.start_after
+        for other in tasks
+        if slot_identity(other) == slot_identity(task) and other.desired_state is TaskState.READY
     )
     text = f"{short_task_name(task, nodes)} {describe_task(task, nodes)}: {describe_problem(task)}"
-    return TaskProblem(task.id, text, found.last_lines, max(waiting, default=0.0))
+    return TaskProblem(task.id, text, explanation.last_lines, max(waiting, default=0.0))
 
 
 class ServiceProgress:
@@ -106,7 +107,7 @@ class ServiceProgress:
         self, cluster: Cluster, services: Sequence[ServiceHandle], *, is_monitored: bool = False
     ) -> None:
         self._cluster = cluster
-        self._changed_at = {one.id: one.updated_at for one in services}
+        self._changed_at = {service.id: service.updated_at for service in services}
         self._began = time.time()
         self._is_monitored = is_monitored
         self._problems: dict[str, TaskProblem] = {}
@@ -121,7 +122,7 @@ class ServiceProgress:
         nodes = {id: node.hostname or id for id, node in nodes_by_id.items()}
         rows = []
         for handle in self.services():
-            service, tasks = handle.value, [one.value for one in handle.tasks()]
+            service, tasks = handle.value, [task.value for task in handle.tasks()]
             done, total = self._count(handle, tasks)
             note = describe_error(service_note(service))
             if not total and not note:  # a global service may have no node
@@ -153,14 +154,21 @@ class ServiceProgress:
         if not summarize(service, tasks, time.time()).problem:
             since = max(since, self._began)
         task = latest_task(
-            x for x in tasks if has_problem(x) and (x.status_at >= since or is_unplaced(x))
+            task
+            for task in tasks
+            if has_problem(task) and (task.status_at >= since or is_unplaced(task))
         )
         if task is None:
             return None
-        known = self._problems.get(service.id)
-        if known is None or known.task_id != task.id or is_unplaced(task) or not known.retry_at:
-            known = self._problems[service.id] = diagnose(self._cluster, task, tasks, nodes)
-        return known
+        problem = self._problems.get(service.id)
+        if (
+            problem is None
+            or problem.task_id != task.id
+            or is_unplaced(task)
+            or not problem.retry_at
+        ):
+            problem = self._problems[service.id] = diagnose(self._cluster, task, tasks, nodes)
+        return problem
 
 
 class MoveProgress(ServiceProgress):
@@ -168,23 +176,25 @@ class MoveProgress(ServiceProgress):
 
     def __init__(self, cluster: Cluster, tasks: Iterable[Task]) -> None:
         self._moving = [
-            one
-            for one in tasks
-            if one.desired_state <= TaskState.COMPLETE and one.state <= TaskState.RUNNING
+            task
+            for task in tasks
+            if task.desired_state <= TaskState.COMPLETE and task.state <= TaskState.RUNNING
         ]
-        ids = [*{one.service_id for one in self._moving}]
+        ids = [*{task.service_id for task in self._moving}]
         super().__init__(cluster, cluster.services.list(id=ids) if ids else [])
 
     def replicated(self) -> list[ServiceHandle]:
         """Return the services whose tasks get replacements on other nodes."""
-        return [one for one in self.services() if isinstance(one.spec.mode, Replicated)]
+        return [service for service in self.services() if isinstance(service.spec.mode, Replicated)]
 
     def _count(self, service: ServiceHandle, tasks: Sequence[Task]) -> tuple[int, int]:
-        moving = {one.id: one.slot for one in self._moving if one.service_id == service.id}
-        live = [one for one in tasks if one.desired_state <= TaskState.COMPLETE]
+        moving = {task.id: task.slot for task in self._moving if task.service_id == service.id}
+        live = [task for task in tasks if task.desired_state <= TaskState.COMPLETE]
         if not isinstance(service.spec.mode, Replicated):
-            return len(moving.keys() - {one.id for one in live}), len(moving)
-        replaced = {x.slot for x in live if x.state is TaskState.RUNNING and x.id not in moving}
+            return len(moving.keys() - {task.id for task in live}), len(moving)
+        replaced = {
+            task.slot for task in live if task.state is TaskState.RUNNING and task.id not in moving
+        }
         return len(replaced.intersection(moving.values())), len(moving)
 
     def _final_activity(self, service: Service, is_final: bool) -> str:
@@ -237,7 +247,9 @@ def _render_frame(rows: Sequence[Row], error: str, height: int) -> Text:
                 printable(f"  {row.done}/{row.total}  {row.activity}"),
             )
         )
-        lines += [Text(f"  {printable(x)}") for x in (row.problem.lines() if row.problem else ())]
+        lines += [
+            Text(f"  {printable(line)}") for line in (row.problem.lines() if row.problem else ())
+        ]
     return Text("\n").join(lines)
 
 
@@ -307,9 +319,9 @@ class Deadline:
         """Wait until the service has converged and kept running, or cannot."""
         if self._timeout is None:
             return service.wait_converged(monitored=True)
-        rest = max(self._timeout - (time.monotonic() - self._began), POLL_S)
+        remaining = max(self._timeout - (time.monotonic() - self._began), POLL_S)
         try:
-            return service.wait_converged(timeout=rest, monitored=True)
+            return service.wait_converged(timeout=remaining, monitored=True)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"{service.name} did not converge within {self._timeout:g} s",
@@ -336,7 +348,11 @@ def requested_pause(outcome: Outcome) -> str:
 
 def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
     """Raise ``FailedPrecondition`` unless every service has converged or paused as requested."""
-    problems = [x for x in outcomes if not isinstance(x, Converged) and not requested_pause(x)]
+    problems = [
+        outcome
+        for outcome in outcomes
+        if not isinstance(outcome, Converged) and not requested_pause(outcome)
+    ]
     if not problems:
         return
     first = problems[0]
@@ -348,7 +364,9 @@ def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
         prefix + "; ".join(map(_describe_outcome, problems)),
         hint=hint,
         details={
-            "services": {one.service.spec.name: type(one).__name__.lower() for one in problems},
+            "services": {
+                outcome.service.spec.name: type(outcome).__name__.lower() for outcome in problems
+            },
             "last_lines": list(first.last_lines) if isinstance(first, Failed) else [],
         },
     )
@@ -357,7 +375,11 @@ def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
 def _describe_outcome(outcome: Failed | Blocked) -> str:
     name = outcome.service.spec.name
     if isinstance(outcome, Blocked):
-        needs = (specific_reason(one) for one in outcome.explanations if one.rejections)
+        needs = (
+            specific_reason(explanation)
+            for explanation in outcome.explanations
+            if explanation.rejections
+        )
         return ": ".join([f"{name} is blocked", outcome.reason, *dict.fromkeys(needs)])
     reason = describe_error(outcome.reason)
     for task in outcome.tasks[:1]:

@@ -1,6 +1,6 @@
 """Commands that examine a swarm: explain, whatif, rebalance, check and export.
 
-All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker swarm groups.
+All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker swarm alike.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pyswarm.scheduler import Explanation
 
 EXIT_FAILED = 1  # the exit code of `check` and `rebalance`, if something is wrong
-NAMES_SHOWN = 5  # of the tasks that share an explanation
+NAMES_SHOWN = 5  # the most tasks that are named for one shared explanation
 
 
 @click.command()
@@ -41,20 +41,29 @@ def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
         subject = service_or_task(cluster, reference).value
         if isinstance(subject, Service):
             explanations = cluster.explain(subject)
-            tasks = {one.id: one.value for one in cluster.tasks.list(service=subject.id)}
+            tasks = {task.id: task.value for task in cluster.tasks.list(service=subject.id)}
         else:
             explanations, tasks = (cluster.explain(subject),), {subject.id: subject}
         if as_json:
             names = {id: task.name for id, task in tasks.items()}
-            print_json([explanation_to_dict(x, names.get(x.task_id, "")) for x in explanations])
+            print_json(
+                [
+                    explanation_to_dict(explanation, names.get(explanation.task_id, ""))
+                    for explanation in explanations
+                ]
+            )
             return
         nodes = {node.id: node.name for node in cluster.nodes.list()}
         for line in _problem_lines(cluster, subject, list(tasks.values()), nodes):
             print_line(line)
     groups: dict[tuple[str, ...], list[str]] = {}
-    for one in explanations:
-        name = short_task_name(tasks[one.task_id], nodes) if one.task_id in tasks else one.task_id
-        groups.setdefault(tuple(_placement_lines(one, rank)), []).append(name)
+    for explanation in explanations:
+        name = (
+            short_task_name(tasks[explanation.task_id], nodes)
+            if explanation.task_id in tasks
+            else explanation.task_id
+        )
+        groups.setdefault(tuple(_placement_lines(explanation, rank)), []).append(name)
     for (head, *details), group in groups.items():
         more = f" and {len(group) - NAMES_SHOWN} more" if len(group) > NAMES_SHOWN else ""
         print_line(f"{', '.join(group[:NAMES_SHOWN])}{more}: {head}")
@@ -73,31 +82,37 @@ def _problem_lines(
 
     culprit, lines = latest_task(filter(has_problem, tasks)), []
     if isinstance(subject, Service):
-        found = summarize(
-            subject, tasks, time.time(), {x.id: x.value for x in cluster.nodes.list()}
+        summary = summarize(
+            subject, tasks, time.time(), {node.id: node.value for node in cluster.nodes.list()}
         )
-        count = f"{found.completed} completed" if found.is_completed else f"{found.running} running"
+        count = (
+            f"{summary.completed} completed"
+            if summary.is_completed
+            else f"{summary.running} running"
+        )
         note = describe_error(service_note(subject))
-        lines = [f"{subject.spec.name}: {count} of {found.wanted} wanted{note and '; '}{note}"]
-        culprit = culprit if culprit and describe_problem(culprit) in found.problem else None
-        if found.problem and culprit is None and found.problem != note:
-            lines.insert(0, f"{subject.spec.name}: {found.problem}")
+        lines = [f"{subject.spec.name}: {count} of {summary.wanted} wanted{note and '; '}{note}"]
+        culprit = culprit if culprit and describe_problem(culprit) in summary.problem else None
+        if summary.problem and culprit is None and summary.problem != note:
+            lines.insert(0, f"{subject.spec.name}: {summary.problem}")
     if culprit is not None:
         cause, *details = diagnose(cluster, culprit, tasks, nodes).lines()
         lines = [cause, *(f"  {line}" for line in details), *lines]
     return [*lines, ""] if lines else []
 
 
-def _placement_lines(found: Explanation, rank: bool) -> Iterator[str]:
-    """Yield where a task is or why it is nowhere, followed by the details."""
+def _placement_lines(explanation: Explanation, rank: bool) -> Iterator[str]:
+    """Yield a task's node, or why it has none, followed by the details."""
     from pyswarm.scheduler.explain import together
 
-    yield found.reason or (f"placed on {found.node}" if found.node else "waits for a node")
-    yield from filter(None, (found.note, found.lacks, *found.errors))
+    yield explanation.reason or (
+        f"placed on {explanation.node}" if explanation.node else "waits for a node"
+    )
+    yield from filter(None, (explanation.note, explanation.lacks, *explanation.errors))
     if rank:
-        yield from (str(candidate).strip() for candidate in found.ranking)
-    if rank or not found.node:
-        for kind, nodes in found.rejections.items():
+        yield from (str(candidate).strip() for candidate in explanation.ranking)
+    if rank or not explanation.node:
+        for kind, nodes in explanation.rejections.items():
             yield from (f"{kind}: {line}" for line in together(nodes))
 
 
@@ -192,12 +207,12 @@ def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
     """Return a plan as plain data."""
     return {
         "stop": [
-            {"service": one.service_name, "slot": one.slot, "node": nodes.get(one.node_id, "")}
-            for one in plan.stopped
+            {"service": task.service_name, "slot": task.slot, "node": nodes.get(task.node_id, "")}
+            for task in plan.stopped
         ],
         "start": [
-            {"service": one.service, "slot": one.slot, "node": one.node}
-            for one in plan.placement.assignments
+            {"service": assignment.service, "slot": assignment.slot, "node": assignment.node}
+            for assignment in plan.placement.assignments
             if not plan.warning  # without a quorum, nothing starts
         ],
         "wait": [
@@ -217,14 +232,19 @@ def check(control: str, as_json: bool) -> None:
     They cover addresses, ports, reservations and references. Exits 1 if one is violated.
     """
     with connected(control) as cluster:
-        broken = cluster.check()
+        violations = cluster.check()
     if as_json:
-        print_json([{"invariant": one.invariant, "message": one.message} for one in broken])
+        print_json(
+            [
+                {"invariant": violation.invariant, "message": violation.message}
+                for violation in violations
+            ]
+        )
     else:
-        for one in broken:
-            print_line(str(one))
-        print_line(f"{len(broken) or 'no'} violation{'' if len(broken) == 1 else 's'}")
-    if broken:
+        for violation in violations:
+            print_line(str(violation))
+        print_line(f"{len(violations) or 'no'} violation{'' if len(violations) == 1 else 's'}")
+    if violations:
         raise click.exceptions.Exit(EXIT_FAILED)
 
 
@@ -241,16 +261,16 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
     secrets, which cannot be read.
     """
     with connected(control) as cluster:
-        found = cluster.stacks.export(name, everything=True).for_docker()
-    by_hand = "".join(f"{line}\n" for line in found.by_hand)
-    files = {f"{name}.yml": yaml_of(found.data).encode(), **found.files}
+        exported = cluster.stacks.export(name, everything=True).for_docker()
+    by_hand = "".join(f"{line}\n" for line in exported.by_hand)
+    files = {f"{name}.yml": yaml_of(exported.data).encode(), **exported.files}
     files["BY-HAND.txt"] = by_hand.encode()
     write_files(folder, files)
     if as_json:
-        print_json({"files": list(files), "by_hand": list(found.by_hand)})
+        print_json({"files": list(files), "by_hand": list(exported.by_hand)})
         return
     print_line(f"{folder}: {', '.join(files)}")
-    for line in found.by_hand:
+    for line in exported.by_hand:
         print_line(line, err=True)
 
 
@@ -279,13 +299,13 @@ def rebalance(
     from pyswarm.cli.progress import MoveProgress, show_progress
 
     with connected(control, write=True) as cluster:
-        found = cluster.rebalance(services or None, max_moves=max_moves, dry_run=True)
-        if found.moves and not dry_run:
-            tasks = cluster.tasks.list(id=[move.task_id for move in found.moves])
-            with show_progress(MoveProgress(cluster, [one.value for one in tasks]), quiet=quiet):
-                found = cluster.rebalance(services or None, max_moves=max_moves, timeout=timeout)
+        result = cluster.rebalance(services or None, max_moves=max_moves, dry_run=True)
+        if result.moves and not dry_run:
+            tasks = cluster.tasks.list(id=[move.task_id for move in result.moves])
+            with show_progress(MoveProgress(cluster, [task.value for task in tasks]), quiet=quiet):
+                result = cluster.rebalance(services or None, max_moves=max_moves, timeout=timeout)
     if as_json:
-        made = dict.fromkeys(found.made)
+        made = dict.fromkeys(result.made)
         moves = [
             {
                 "service": move.service,
@@ -295,12 +315,12 @@ def rebalance(
                 "reason": move.reason,
                 "moved": move in made,
             }
-            for move in found.moves
+            for move in result.moves
         ]
-        print_json({"moves": moves, "failure": found.failure})
+        print_json({"moves": moves, "failure": result.failure})
     else:
-        print_report(found)
-    if found.failure:
+        print_report(result)
+    if result.failure:
         raise click.exceptions.Exit(EXIT_FAILED)
 
 

@@ -65,8 +65,8 @@ class Screen:
         while self._live is not None:
             with suppress(SwarmError):  # without a leader, the table stays as it was
                 table = await _table(cluster)
-                shown = table if self._step is None else _with_bar(table, self._step)
-                self._live.update(shown, refresh=True)
+                renderable = table if self._step is None else _with_bar(table, self._step)
+                self._live.update(renderable, refresh=True)
             await trio.sleep(REFRESH_S)
 
     async def watch(self, service: Any) -> None:

@@ -62,13 +62,13 @@ COLLECTIONS = {"secret": "secrets", "config": "configs", "network": "networks"}
 
 def flags(*, is_update: bool, without: tuple[str, ...] = ()) -> list[click.Option]:
     """Return the flags in alphabetical order, except for keywords that begin with ``without``."""
-    found = [*_keyword_flags(is_update), *_list_flags(is_update), *_health_flags()]
+    options = [*_keyword_flags(is_update), *_list_flags(is_update), *_health_flags()]
     if not is_update:
         text = "A file of NAME=VALUE lines, whose values are literal. --env takes precedence."
         path = click.Path(exists=True, dir_okay=False)
-        found.append(_option("env_file", "env_file", multiple=True, type=path, help=text))
-    kept = [one for one in found if not str(one.name).startswith(without)]
-    return sorted(kept, key=lambda one: one.opts[0])
+        options.append(_option("env_file", "env_file", multiple=True, type=path, help=text))
+    kept = [option for option in options if not str(option.name).startswith(without)]
+    return sorted(kept, key=lambda option: option.opts[0])
 
 
 def _option(keyword: str, flag: str, **settings: Any) -> click.Option:
@@ -78,7 +78,7 @@ def _option(keyword: str, flag: str, **settings: Any) -> click.Option:
 
 
 def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
-    lists = {one.keyword for one in LIST_OPTIONS.values()}
+    lists = {option.keyword for option in LIST_OPTIONS.values()}
     for keyword, hint in _hints().items():
         if keyword in lists or keyword in WITHOUT_FLAG or (settings := _settings(hint)) is None:
             continue
@@ -117,10 +117,10 @@ def _list_flags(is_update: bool) -> Iterator[click.Option]:
             flag, text = keyword, _docstrings(ChangeForms).get(keyword, "")
         elif action == "add":
             form = LIST_OPTIONS[name]
-            is_part = form.keyword == "dns"
+            is_dns = form.keyword == "dns"
             flag = name
-            text = _docstrings(ChangeForms if is_part else ServiceOptions).get(
-                keyword if is_part else form.keyword, ""
+            text = _docstrings(ChangeForms if is_dns else ServiceOptions).get(
+                keyword if is_dns else form.keyword, ""
             )
         else:
             continue
@@ -154,7 +154,9 @@ def _docstrings(cls: type) -> dict[str, str]:
     except OSError:
         return {}
     (body,) = (
-        x.body for x in module.body if isinstance(x, ast.ClassDef) and x.name == cls.__name__
+        node.body
+        for node in module.body
+        if isinstance(node, ast.ClassDef) and node.name == cls.__name__
     )
     return {
         ast.unparse(field.target): _as_help(str(after.value.value))
@@ -185,22 +187,24 @@ def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) 
 
     As in Docker, health checks and capabilities are merged with the ``current`` ones.
     """
-    given = {
+    changes = {
         keyword: _converted(keyword, value)
         for keyword, value in values.items()
         if value is not None and value != ()
     }
-    if files := given.pop("env_file", ()):
-        variables = [one for path in files for one in docker_syntax.env_file(path)]
-        variables += given.get("env_add", ())
-        given["env_add"] = list({one.partition("=")[0]: one for one in variables}.values())
+    if files := changes.pop("env_file", ()):
+        variables = [variable for path in files for variable in docker_syntax.env_file(path)]
+        variables += changes.get("env_add", ())
+        changes["env_add"] = list(
+            {variable.partition("=")[0]: variable for variable in variables}.values()
+        )
     current = current or ContainerSpec("")
-    _merge_health(given, current.healthcheck or Healthcheck())
-    added, dropped = given.get("cap_add", ()), given.get("cap_drop", ())
+    _merge_health(changes, current.healthcheck or Healthcheck())
+    added, dropped = changes.get("cap_add", ()), changes.get("cap_drop", ())
     if added or dropped:
-        given["cap_add"] = _merged(current.capability_add, added, dropped)
-        given["cap_drop"] = _merged(current.capability_drop, dropped, added)
-    return given
+        changes["cap_add"] = _merged(current.capability_add, added, dropped)
+        changes["cap_drop"] = _merged(current.capability_drop, dropped, added)
+    return changes
 
 
 def options_of(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -222,7 +226,7 @@ def _converted(keyword: str, value: Any) -> Any:
         except ValueError as problem:
             raise click.BadParameter(str(problem), param_hint=flag) from None
     if keyword in SYNTAX:
-        return [SYNTAX[keyword](one) for one in value]
+        return [SYNTAX[keyword](item) for item in value]
     hint = _hints().get(keyword)
     mapping = get_args(hint)[0] if get_origin(hint) in (Union, UnionType) else hint
     if get_origin(mapping) is not Mapping:
@@ -230,24 +234,27 @@ def _converted(keyword: str, value: Any) -> Any:
     return counts(value, flag, "KEY=N") if get_args(mapping)[1] is int else pairs(value, flag)
 
 
-def _merge_health(given: dict[str, Any], current: Healthcheck) -> None:
+def _merge_health(changes: dict[str, Any], current: Healthcheck) -> None:
     """Replace the values of the ``--health-…`` flags with one ``healthcheck``."""
-    named = [name for name in HEALTH_FIELDS if f"health_{name}" in given]
-    fields = {name: given.pop(f"health_{name}") for name in named}
-    fields = {name: x if name == "retries" else parse_duration(x) for name, x in fields.items()}
-    if "healthcheck" in given:
-        fields["test"] = parse_healthcheck(given["healthcheck"]).test
-    if given.pop("no_healthcheck", False):
+    field_names = [name for name in HEALTH_FIELDS if f"health_{name}" in changes]
+    fields = {name: changes.pop(f"health_{name}") for name in field_names}
+    fields = {
+        name: value if name == "retries" else parse_duration(value)
+        for name, value in fields.items()
+    }
+    if "healthcheck" in changes:
+        fields["test"] = parse_healthcheck(changes["healthcheck"]).test
+    if changes.pop("no_healthcheck", False):
         if fields:
             raise InvalidArgument("--no-healthcheck conflicts with the --health-… options")
-        given["healthcheck"] = "NONE"
+        changes["healthcheck"] = "NONE"
     elif fields:
-        given["healthcheck"] = attrs.evolve(current, **fields)
+        changes["healthcheck"] = attrs.evolve(current, **fields)
 
 
 def _merged(current: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> list[str]:
     def key(capability: str) -> str:
         return capability.upper().removeprefix("CAP_")
 
-    replaced = {key(one) for one in (*added, *removed)}
-    return [*(one for one in current if key(one) not in replaced), *added]
+    replaced = {key(capability) for capability in (*added, *removed)}
+    return [*(capability for capability in current if key(capability) not in replaced), *added]

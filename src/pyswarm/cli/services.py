@@ -88,19 +88,21 @@ def _wait_and_report(
     from pyswarm.cli import progress
 
     pauses: dict[str, str] = {}
-    for one in changed:
-        for warning in one.warnings:
+    for service in changed:
+        for warning in service.warnings:
             print_warning(warning)
     if not detach:
         deadline = progress.Deadline(timeout)
         rows = progress.ServiceProgress(cluster, changed, is_monitored=True)
         with progress.show_progress(rows, quiet=quiet):
-            outcomes = [deadline.wait_converged(one) for one in changed]
+            outcomes = [deadline.wait_converged(service) for service in changed]
         progress.check_outcomes(outcomes)
-        pauses = {one.service.id: progress.requested_pause(one) for one in outcomes}
-    services = [{"id": one.id, "name": one.name} for one in changed]
+        pauses = {outcome.service.id: progress.requested_pause(outcome) for outcome in outcomes}
+    services = [{"id": service.id, "name": service.name} for service in changed]
     result = {"services": services, "converged": None if detach else not any(pauses.values())}
-    print_result(result, *(pauses.get(one.id) or f"{one.name}: {action}" for one in changed))
+    print_result(
+        result, *(pauses.get(service.id) or f"{service.name}: {action}" for service in changed)
+    )
 
 
 def _pop_waiting_options(values: dict[str, Any]) -> dict[str, Any]:
@@ -117,11 +119,11 @@ def _registry_auth(image: str) -> dict[str, str]:
 
     from pyswarm.docker.registry.dockerconfig import docker_credentials
 
-    found, warnings = trio.run(docker_credentials, [image], os.environ)
+    credentials, warnings = trio.run(docker_credentials, [image], os.environ)
     missing = f"the docker CLI has no credentials for {image}; `docker login` stores them"
-    for warning in warnings or (() if found else (missing,)):
+    for warning in warnings or (() if credentials else (missing,)):
         print_warning(warning)
-    return {"registry_auth": found.popitem()[1]} if found else {}
+    return {"registry_auth": credentials.popitem()[1]} if credentials else {}
 
 
 @service.command(cls=KeywordCommand, without=("image", "args"), context_settings=OPTIONS_FIRST)
@@ -164,9 +166,9 @@ def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
     with connected(control, write=True) as cluster:
 
         def scale_one(name: str) -> ServiceHandle:
-            found = cluster.services.get(name)
-            found.scale(replicas[name])
-            return found
+            handle = cluster.services.get(name)
+            handle.scale(replicas[name])
+            return handle
 
         _wait_and_report(cluster, for_each_name(replicas, scale_one), "scaled", **waiting)
 
@@ -200,21 +202,23 @@ def update(
     if not changes_of(values) and not with_registry_auth and not to_previous:
         raise click.UsageError("nothing would change: give an option such as --image, or --force")
     with connected(control, write=True) as cluster:
-        found = cluster.services.get(name)
-        spec = found.previous_spec if to_previous else found.spec
+        handle = cluster.services.get(name)
+        spec = handle.previous_spec if to_previous else handle.spec
         if spec is None:
-            raise FailedPrecondition(f"service {found.name} has no previous spec to return to")
+            raise FailedPrecondition(f"service {handle.name} has no previous spec to return to")
         container = spec.task.container
         changes = changes_of(values, container)
         if with_registry_auth and container is not None:
             changes |= _registry_auth(changes.get("image", container.image))
         if not to_previous:
-            found.update(**changes)
+            handle.update(**changes)
         elif not changes:
-            found.rollback()
+            handle.rollback()
         else:  # as in Docker, this is an ordinary update to the changed previous spec
-            found.update(changed(spec, changes, network_id=lambda x: cluster.networks.get(x).id))
-        _wait_and_report(cluster, [found], "rolled back" if to_previous else "updated", **waiting)
+            handle.update(
+                changed(spec, changes, network_id=lambda network: cluster.networks.get(network).id)
+            )
+        _wait_and_report(cluster, [handle], "rolled back" if to_previous else "updated", **waiting)
 
 
 @service.command()
@@ -226,9 +230,9 @@ def rollback(name: str, control: str, **values: Any) -> None:
     """Return a service to its previous spec."""
     waiting = _pop_waiting_options(values)
     with connected(control, write=True) as cluster:
-        found = cluster.services.get(name)
-        found.rollback()
-        _wait_and_report(cluster, [found], "rolled back", **waiting)
+        handle = cluster.services.get(name)
+        handle.rollback()
+        _wait_and_report(cluster, [handle], "rolled back", **waiting)
 
 
 @service.command()
@@ -240,9 +244,9 @@ def resume(name: str, control: str, **values: Any) -> None:
     """Continue a paused update."""
     waiting = _pop_waiting_options(values)
     with connected(control, write=True) as cluster:
-        found = cluster.services.get(name)
-        found.resume()
-        _wait_and_report(cluster, [found], "updated", **waiting)
+        handle = cluster.services.get(name)
+        handle.resume()
+        _wait_and_report(cluster, [handle], "updated", **waiting)
 
 
 @service.command()
@@ -257,8 +261,8 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
     from pyswarm.docker.api.convert.services import show_service
 
     with connected(control) as cluster:
-        found = for_each_name(names, lambda name: cluster.services.get(name, stale=stale).value)
-    print_inspected(found, show_service, pretty=pretty)
+        services = for_each_name(names, lambda name: cluster.services.get(name, stale=stale).value)
+    print_inspected(services, show_service, pretty=pretty)
 
 
 @service.command()
@@ -318,17 +322,22 @@ def run(
         options |= _registry_auth(options["image"])
     with connected(control, write=True) as cluster:
         waiting_for("the command to run and end")
-        done = cluster.run([program, *arguments], timeout=timeout, retries=retries or 0, **options)
+        result = cluster.run(
+            [program, *arguments], timeout=timeout, retries=retries or 0, **options
+        )
     if as_json:
-        print_json(done.to_dict())
+        print_json(result.to_dict())
     else:
-        print_output(done.stdout)
-        print_output(done.stderr, err=True)
-        for name, is_cut in (("stdout", done.stdout_truncated), ("stderr", done.stderr_truncated)):
-            if is_cut:
+        print_output(result.stdout)
+        print_output(result.stderr, err=True)
+        for name, is_truncated in (
+            ("stdout", result.stdout_truncated),
+            ("stderr", result.stderr_truncated),
+        ):
+            if is_truncated:
                 print_line(f"Warning: the beginning of {name} may be missing.", err=True)
-        if done.exit_code and not done.stderr:
-            print_line(f"On {done.node}, {describe_error(done.error)}.", err=True)
-            if done.exit_code == EXIT_NOT_FOUND and "image" not in options:
+        if result.exit_code and not result.stderr:
+            print_line(f"On {result.node}, {describe_error(result.error)}.", err=True)
+            if result.exit_code == EXIT_NOT_FOUND and "image" not in options:
                 print_line("Hint: an image is given with --image", err=True)
-    sys.exit(done.exit_code)
+    sys.exit(result.exit_code)

@@ -102,9 +102,9 @@ def config(
     sources = _sources(files, env_files, dialect, profiles)
     if dialect == "compose":
         sources["env"]["COMPOSE_PROJECT_NAME"] = name
-    found = _load(name, {**sources, "require_contents": requests})
+    loaded = _load(name, {**sources, "require_contents": requests})
     if requests:
-        print_document(json.dumps(requests_of(found), ensure_ascii=False))
+        print_document(json.dumps(requests_of(loaded), ensure_ascii=False))
     elif as_json:
         print_document(json.dumps(merge_files(**sources), ensure_ascii=False))
     else:
@@ -131,14 +131,14 @@ def production_of(files: tuple[str, ...]) -> Production:
     from pyswarm.document import read_documents
     from pyswarm.sim.workloads import Production
 
-    found = read_stack("stack", files)
+    loaded = read_stack("stack", files)
     nodes = [
-        one
+        labels
         for file in files
-        for one in read_documents(_read(file), file, REPLACING)[0].get("x-nodes", {}).values()
+        for labels in read_documents(_read(file), file, REPLACING)[0].get("x-nodes", {}).values()
     ]
     return Production(
-        found, tuple({str(name): str(text) for name, text in one.items()} for one in nodes)
+        loaded, tuple({str(name): str(text) for name, text in labels.items()} for labels in nodes)
     )
 
 
@@ -146,15 +146,15 @@ def _load(name: str, sources: Mapping[str, Any]) -> Stack:
     from pyswarm.compose import load_stack
 
     try:
-        found = load_stack(name, **sources)
+        loaded = load_stack(name, **sources)
     except InvalidArgument as error:
         _warn(error.details.get("warnings", ()))
         if wants_json():
             raise
         print_report(error, err=True)
         raise click.exceptions.Exit(1) from None
-    _warn(found.warnings)
-    return found
+    _warn(loaded.warnings)
+    return loaded
 
 
 def _sources(
@@ -180,14 +180,14 @@ def _sources(
 
 def _default_file() -> str:
     """Return the stack file of the current directory."""
-    found = [name for name in DEFAULT_FILES if os.path.isfile(name)]
-    if not found:
+    existing = [name for name in DEFAULT_FILES if os.path.isfile(name)]
+    if not existing:
         raise click.UsageError(
             "the current directory has no compose.yaml or stack.yml: name a file with -c FILE"
         )
-    if len(found) > 1:
-        print_warning(f"found {', '.join(found)}; using {found[0]} (choose another with -c)")
-    return found[0]
+    if len(existing) > 1:
+        print_warning(f"found {', '.join(existing)}; using {existing[0]} (choose another with -c)")
+    return existing[0]
 
 
 def _warn(warnings: Iterable[str]) -> None:

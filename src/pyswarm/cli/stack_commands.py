@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.stacks import StackOutcome
 
 EXIT_FAILED = 1
-# the exit code of `diff`, for scripts that check whether there is anything to deploy
+# The exit code of `diff`, for scripts that check whether there is anything to deploy.
 EXIT_CHANGES = 3
 
 
@@ -90,10 +90,10 @@ def diff(
 
     Exits 3 if anything would change, 0 if not.
     """
-    found = read_stack(name, files, env_files, dialect, profiles)
+    loaded = read_stack(name, files, env_files, dialect, profiles)
     with connected(control) as cluster:
-        changes: StackDiff = cluster.stacks.diff(name, found, **options)
-    for warning in changes.warnings[len(found.warnings) :]:
+        changes: StackDiff = cluster.stacks.diff(name, loaded, **options)
+    for warning in changes.warnings[len(loaded.warnings) :]:
         print_warning(warning)
     if as_json:
         print_json(diff_to_dict(changes))
@@ -107,8 +107,8 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
     """Convert the differences to plain data."""
     import attrs
 
-    shown = [attrs.asdict(change) for change in changes.changes]
-    return {"stack": changes.stack, "changes": shown, "warnings": changes.warnings}
+    dicts = [attrs.asdict(change) for change in changes.changes]
+    return {"stack": changes.stack, "changes": dicts, "warnings": changes.warnings}
 
 
 @stack.command()
@@ -141,11 +141,11 @@ def deploy(
     has not.
     """
     check_detach(detach, rollback_on_failure, timeout)
-    found = read_stack(name, files, env_files, dialect, profiles)
+    loaded = read_stack(name, files, env_files, dialect, profiles)
     started = time.monotonic()
     with connected(control, write=True) as cluster:
-        deployed = cluster.stacks.deploy(name, found, **options)
-        for warning in deployed.warnings[len(found.warnings) :]:
+        deployed = cluster.stacks.deploy(name, loaded, **options)
+        for warning in deployed.warnings[len(loaded.warnings) :]:
             print_warning(warning)
         if detach:
             print_result({"stack": name}, f"{name}: deployed")
@@ -167,8 +167,8 @@ def rollback(
 ) -> None:
     """Return the stack NAME to its state before the last deployment.
 
-    Waits until every service has converged, and exits 1 if one has not. A second rollback goes
-    forward again.
+    Waits until every service has converged, and exits 1 if one has not. A second rollback undoes
+    the first.
     """
     check_detach(detach, timeout)
     started = time.monotonic()
@@ -195,7 +195,9 @@ def _wait_for_stack(
             outcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
-    is_done = all(isinstance(one, Converged) or requested_pause(one) for one in outcome.outcomes)
+    is_done = all(
+        isinstance(result, Converged) or requested_pause(result) for result in outcome.outcomes
+    )
     return "" if is_done else str(outcome), outcome
 
 
@@ -205,13 +207,13 @@ def _report_outcome(
     """Print how a deployment or rollback has ended, and exit if it has failed."""
     from pyswarm.cli.progress import requested_pause
 
-    took = round(time.monotonic() - started, 3)
+    elapsed = round(time.monotonic() - started, 3)
     pauses = [*filter(None, map(requested_pause, () if outcome is None else outcome.outcomes))]
     is_converged = not problem and not pauses
-    form = {"stack": name, "converged": is_converged, "problem": problem, "seconds": took}
+    result = {"stack": name, "converged": is_converged, "problem": problem, "seconds": elapsed}
     print_result(
-        {**form, "rolled_back": is_rolled_back, "services": _service_outcomes(outcome)},
-        *(problem or "\n".join(pauses) or f"{outcome} in {took:.1f} s").split("\n"),
+        {**result, "rolled_back": is_rolled_back, "services": _service_outcomes(outcome)},
+        *(problem or "\n".join(pauses) or f"{outcome} in {elapsed:.1f} s").split("\n"),
     )
     if problem:
         raise click.exceptions.Exit(EXIT_FAILED)
@@ -229,8 +231,8 @@ def _try_rollback(deployed: Any) -> bool:
 
 
 def _service_outcomes(outcome: StackOutcome | None) -> Mapping[str, str]:
-    found = outcome.outcomes if outcome is not None else ()
-    return {one.service.spec.name: type(one).__name__.lower() for one in found}
+    outcomes = outcome.outcomes if outcome is not None else ()
+    return {result.service.spec.name: type(result).__name__.lower() for result in outcomes}
 
 
 @stack.command()
@@ -251,16 +253,16 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
     contents of secrets, is reported on stderr.
     """
     with connected(control) as cluster:
-        found = cluster.stacks.export(name, everything=everything)
-    found = found.for_docker(with_files=output is not None)
-    text = yaml_of(found.data)
+        exported = cluster.stacks.export(name, everything=everything)
+    exported = exported.for_docker(with_files=output is not None)
+    text = yaml_of(exported.data)
     if output is None:
         print_document(text)
     else:
-        write_files(output, {f"{name}.yml": text.encode(), **found.files})
-    for line in found.by_hand:
+        write_files(output, {f"{name}.yml": text.encode(), **exported.files})
+    for line in exported.by_hand:
         print_line(f"By hand: {line}", err=True)
-    for path in found.files if output is None else ():
+    for path in exported.files if output is None else ():
         print_line(f"By hand: {path} is not text, and not printed: use --output", err=True)
 
 
@@ -272,8 +274,8 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
 def ls(stale: bool, control: str, as_json: bool) -> None:
     """List the stacks, including those that the docker CLI deployed."""
     with connected(control) as cluster:
-        found = cluster.stacks.list(stale=stale)
-    rows = [{"name": one.name, "services": len(one.value.services)} for one in found]
+        stacks = cluster.stacks.list(stale=stale)
+    rows = [{"name": handle.name, "services": len(handle.value.services)} for handle in stacks]
     print_rows(rows, "name", "services")
 
 
@@ -287,7 +289,7 @@ def ls(stale: bool, control: str, as_json: bool) -> None:
 def services(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the services of the stack NAME."""
     with connected(control) as cluster:
-        ids = {one.id for one in cluster.stacks.get(name, stale=stale).value.services}
+        ids = {service.id for service in cluster.stacks.get(name, stale=stale).value.services}
         print_services(cluster, ids, quiet=quiet, stale=stale)
 
 
@@ -303,8 +305,8 @@ def ps(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None
     """List the tasks of the stack NAME."""
     with connected(control) as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
-        ids = [one.id for one in cluster.stacks.get(name, stale=stale).value.services]
-        tasks = [one.value for one in cluster.tasks.list(service=ids, stale=stale)] if ids else []
+        ids = [service.id for service in cluster.stacks.get(name, stale=stale).value.services]
+        tasks = [task.value for task in cluster.tasks.list(service=ids, stale=stale)] if ids else []
     print_tasks(tasks, nodes, as_json, quiet=quiet)
 
 

@@ -1,4 +1,4 @@
-"""Commands that show the present state of a swarm: status, ls, ps and logs."""
+"""Commands that show the current state of a swarm: status, ls, ps and logs."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHan
         return cluster.tasks.get(reference)
     service, _, slot = reference.rpartition(".")
     if service and slot.isdecimal() and (tasks := cluster.tasks.list(service=service, slot=slot)):
-        return max(tasks, key=lambda one: one.created_at)
+        return max(tasks, key=lambda task: task.created_at)
     raise NotFound(f"service or task {reference} not found", hint="`pyswarm ls` lists the services")
 
 
@@ -62,22 +62,22 @@ def _service_rows(
         summarize,
     )
 
-    services = [one.value for one in cluster.services.list(stale=stale)]
-    by_id = {one.id: one.value for one in cluster.tasks.list(stale=stale)}
+    services = [service.value for service in cluster.services.list(stale=stale)]
+    by_id = {task.id: task.value for task in cluster.tasks.list(stale=stale)}
     tasks: dict[str, list[Task]] = {}
     for task in by_id.values():
         tasks.setdefault(task.service_id, []).append(task)
-    nodes_by_id = {one.id: one for one in nodes}
-    hostnames = {one.id: one.hostname for one in nodes}
+    nodes_by_id = {node.id: node for node in nodes}
+    hostnames = {node.id: node.hostname for node in nodes}
     explained = 0
     for service in services:
-        found = summarize(service, tasks.get(service.id, ()), time.time(), nodes_by_id)
+        summary = summarize(service, tasks.get(service.id, ()), time.time(), nodes_by_id)
         reason = ""
-        if found.pending_task and not stale and (explained := explained + 1) <= EXPLAINED_MAX:
+        if summary.pending_task and not stale and (explained := explained + 1) <= EXPLAINED_MAX:
             with suppress(NotFound):
-                why = cluster.explain(by_id[found.pending_task])
-                reason = specific_reason(why) if why.rejections else ""
-        state = service_state(service, found)
+                explanation = cluster.explain(by_id[summary.pending_task])
+                reason = specific_reason(explanation) if explanation.rejections else ""
+        state = service_state(service, summary)
         if state == "incomplete":
             reason = describe_activity(tasks.get(service.id, ()), hostnames)
         container = service.spec.task.container
@@ -85,14 +85,14 @@ def _service_rows(
             "id": service.id,
             "name": service.spec.name,
             "mode": MODE_WORDS[type(service.spec.mode)],
-            "running": found.running,
-            "wanted": found.wanted,
-            "completed": found.completed,
+            "running": summary.running,
+            "wanted": summary.wanted,
+            "completed": summary.completed,
             "state": state,
             "image": container.image if container else "",
             "ports": _ports(service),
-            "error": found.error,
-            "problem": found.problem,
+            "error": summary.error,
+            "problem": summary.problem,
             "reason": reason,
             "note": service_note(service),
         }
@@ -100,7 +100,7 @@ def _service_rows(
 
 def _ports(service: Service) -> list[str]:
     ports = service.endpoint.ports if service.endpoint else ()
-    return [f"{one.published_port}->{one.target_port}/{one.protocol}" for one in ports]
+    return [f"{port.published_port}->{port.target_port}/{port.protocol}" for port in ports]
 
 
 @click.command()
@@ -114,82 +114,102 @@ def _ports(service: Service) -> list[str]:
 def status(check: bool, control: str, as_json: bool) -> None:
     """Show the state of the swarm, and what is wrong with it."""
     with connected(control) as cluster:
-        found = cluster.status()
+        node_status = cluster.status()
         try:
-            problems = _swarm_status(cluster, found) if found.managers else _worker_status(found)
+            problems = (
+                _swarm_status(cluster, node_status)
+                if node_status.managers
+                else _worker_status(node_status)
+            )
         except Unavailable:  # the leader was lost after the status was read
             problems = _swarm_status(cluster, cluster.status())
     if check and problems:
         raise click.exceptions.Exit(EXIT_UNHEALTHY)
 
 
-def _worker_status(found: Status) -> list[str]:
+def _worker_status(node_status: Status) -> list[str]:
     """Print the status of a node that has no copy of the swarm's state; return its problems."""
-    problems = [] if found.has_session else [f"no session with a manager: {found.reason}"]
-    problems += [found.problem] if found.problem else []
+    problems = (
+        [] if node_status.has_session else [f"no session with a manager: {node_status.reason}"]
+    )
+    problems += [node_status.problem] if node_status.problem else []
     print_result(
-        {"swarm": found.swarm_id, "role": found.role, "problems": problems},
-        f"{found.hostname} is a {found.role}; ask a manager for the state of the swarm",
-        *(f"  {one}" for one in problems),
+        {"swarm": node_status.swarm_id, "role": node_status.role, "problems": problems},
+        f"{node_status.hostname} is a {node_status.role}; ask a manager for the state of the swarm",
+        *(f"  {problem}" for problem in problems),
     )
     return problems
 
 
-def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
+def _swarm_status(cluster: Cluster, node_status: Status) -> list[str]:
     """Print the state of the swarm, and return its problems."""
     from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
 
-    leader = next((one.hostname for one in found.managers if one.is_leader), None)
-    nodes = [one.value for one in cluster.nodes.list(stale=leader is None)]
+    leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
+    nodes = [node.value for node in cluster.nodes.list(stale=leader is None)]
     services = list(_service_rows(cluster, nodes, stale=leader is None))
     behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
-    problems = list(_node_problems(found, nodes))
+    problems = list(_node_problems(node_status, nodes))
     for row in behind:
         count = f"{row['running']} of {row['wanted']} tasks run" if row["wanted"] else ""
         problems.append(
             ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
         )
     stale = " (last known)" if leader is None else ""
-    voters = sum(one.is_voter for one in found.managers)
+    voters = sum(manager.is_voter for manager in node_status.managers)
     keys = ("running", "wanted", "error", "reason")
     print_result(
         {
-            "swarm": found.swarm_id,
-            "role": found.role,
+            "swarm": node_status.swarm_id,
+            "role": node_status.role,
             "managers": [
-                {"node": one.hostname, "leader": one.is_leader, "reachability": one.reachability}
-                for one in found.managers
+                {
+                    "node": manager.hostname,
+                    "leader": manager.is_leader,
+                    "reachability": manager.reachability,
+                }
+                for manager in node_status.managers
             ],
-            "nodes": dict(found.nodes),
+            "nodes": dict(node_status.nodes),
             "services": len(services),
-            "tasks": dict(found.tasks),
-            "behind": [{"service": x["name"], **{key: x[key] for key in keys}} for x in behind],
-            "stale_since": found.stale_since,
+            "tasks": dict(node_status.tasks),
+            "behind": [
+                {"service": row["name"], **{key: row[key] for key in keys}} for row in behind
+            ],
+            "stale_since": node_status.stale_since,
             "problems": problems,
         },
         f"managers  {voters}, {'no leader' if leader is None else f'{leader} leads'}",
-        f"nodes     {_format_counts(found.nodes)}{stale}",
+        f"nodes     {_format_counts(node_status.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
-        f"tasks     {_format_counts(found.tasks)}{stale}",
-        *(f"  {one}" for one in problems),
+        f"tasks     {_format_counts(node_status.tasks)}{stale}",
+        *(f"  {problem}" for problem in problems),
     )
     return problems
 
 
-def _node_problems(found: Status, nodes: Sequence[Node]) -> Iterator[str]:
+def _node_problems(node_status: Status, nodes: Sequence[Node]) -> Iterator[str]:
     from pyswarm.orchestrator.diagnosis import node_problem
 
-    if not any(one.is_leader for one in found.managers):
-        since = f": the state shown is from {format_time(x)}" if (x := found.stale_since) else ""
+    if not any(manager.is_leader for manager in node_status.managers):
+        since = (
+            f": the state shown is from {format_time(stale_since)}"
+            if (stale_since := node_status.stale_since)
+            else ""
+        )
         yield f"the swarm has no leader, so nothing can change{since}"
-        if found.problem:  # without a leader, it is not recorded in the node's object
-            yield f"node {found.hostname}: {found.problem}"
-    lost = {one.node_id for one in found.managers if one.reachability == "unreachable"}
-    yield from filter(None, (node_problem(one, is_unreachable=one.id in lost) for one in nodes))
+        if node_status.problem:  # without a leader, it is not recorded in the node's object
+            yield f"node {node_status.hostname}: {node_status.problem}"
+    unreachable = {
+        manager.node_id for manager in node_status.managers if manager.reachability == "unreachable"
+    }
+    yield from filter(
+        None, (node_problem(node, is_unreachable=node.id in unreachable) for node in nodes)
+    )
 
 
-def _format_counts(found: Mapping[str, int]) -> str:
-    return ", ".join(f"{number} {state}" for state, number in found.items()) or "none"
+def _format_counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{number} {state}" for state, number in counts.items()) or "none"
 
 
 @click.command()
@@ -202,7 +222,11 @@ def _format_counts(found: Mapping[str, int]) -> str:
 def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the services, with their running and wanted tasks."""
     with connected(control) as cluster:
-        only = {x.id for x in cluster.services.list(stale=stale, **filters)} if filters else None
+        only = (
+            {service.id for service in cluster.services.list(stale=stale, **filters)}
+            if filters
+            else None
+        )
         print_services(cluster, only, quiet=quiet, stale=stale)
 
 
@@ -212,9 +236,11 @@ def print_services(
     """Print all services, or ``only`` those with these ids."""
     from pyswarm.orchestrator.event_messages import describe_error
 
-    nodes = [one.value for one in cluster.nodes.list(stale=stale)]
+    nodes = [node.value for node in cluster.nodes.list(stale=stale)]
     rows = [
-        x for x in _service_rows(cluster, nodes, stale=stale) if only is None or x["id"] in only
+        node
+        for node in _service_rows(cluster, nodes, stale=stale)
+        if only is None or node["id"] in only
     ]
 
     def tasks(row: dict[str, Any]) -> str:
@@ -284,17 +310,17 @@ def list_tasks(
             )
         else:
             lists = [cluster.tasks.list(stale=stale, **filters)]
-    tasks = list({one.id: one.value for listed in lists for one in listed}.values())
+    tasks = list({task.id: task.value for listed in lists for task in listed}.values())
     ended = ended or "desired_state" in filters
     live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
     live.sort(key=lambda task: (task.service_name, task.slot))
     failures = last_failures(tasks)
-    why = {
+    failure_by_task = {
         task.id: failures.get(slot_identity(task), "")
         for task in live
         if task.state < TaskState.RUNNING
     }
-    print_tasks(live, nodes, as_json, why, quiet=quiet)
+    print_tasks(live, nodes, as_json, failure_by_task, quiet=quiet)
 
 
 @click.command()
@@ -320,16 +346,16 @@ def logs(
 ) -> None:
     """Print the logs of a service or a task."""
     with connected(control) as cluster:
-        of = service_or_task(cluster, reference)
+        handle = service_or_task(cluster, reference)
         options: dict[str, Any] = {"follow": follow, "timestamps": timestamps}
         options |= {"tail": tail} if tail else {}
         options |= {"since": since} if since else {}
-        with of.logs(**options) as lines:
+        with handle.logs(**options) as lines:
             waiting_for("" if follow else "the logs from the nodes")
             for line in lines:
                 if as_json:
-                    form = {"task": line.task_name, "stream": line.stream, "time": line.time}
-                    print_json({**form, "text": line.text})
+                    fields = {"task": line.task_name, "stream": line.stream, "time": line.time}
+                    print_json({**fields, "text": line.text})
                 else:
                     # a task with a terminal ends its lines with CR LF
                     text = str(line).removesuffix("\r")

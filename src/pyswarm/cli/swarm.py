@@ -82,8 +82,11 @@ def _address_hints() -> Iterator[None]:
 
 
 def _join_instructions(cluster: Cluster, role: str, token: str) -> list[str]:
-    own = cluster.status()
-    address = next((one.addr for one in own.managers if one.node_id == own.node_id), own.addr)
+    status = cluster.status()
+    address = next(
+        (manager.addr for manager in status.managers if manager.node_id == status.node_id),
+        status.addr,
+    )
     return [
         f"To add a {role} to this swarm, start `pyswarm daemon` on its host, and run there:",
         "",

@@ -27,7 +27,7 @@ NOTICES = "pyswarm.notices"
 
 def lacks_leader(status: Status) -> bool:
     """Return whether this is the status of a manager that knows of no leader."""
-    return bool(status.managers) and not any(one.is_leader for one in status.managers)
+    return bool(status.managers) and not any(manager.is_leader for manager in status.managers)
 
 
 class WaitNotices:
