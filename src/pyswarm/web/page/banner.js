@@ -10,24 +10,24 @@ export function warning(swarm) {
   if (!swarm.status || swarm.status.leader) return null;
   const named = (state) => Object.entries(swarm.status.reach)
     .filter(([, one]) => one === state).map(([id]) => swarm.node.get(id)?.name ?? id).sort();
-  const [reachable, lost] = [named("reachable"), named("unreachable")];
-  const total = reachable.length + lost.length;
+  const [reachable, unreachable] = [named("reachable"), named("unreachable")];
+  const total = reachable.length + unreachable.length;
   const needed = Math.floor(total / 2) + 1;
   if (!total) return ["The swarm has no leader", "It is not known which managers are reachable."];
   const managers = `${reachable.length} of ${counted(total, "manager")} reachable: ${reachable.join(", ")}.`
-    + (lost.length ? ` Unreachable: ${lost.join(", ")}.` : "");
+    + (unreachable.length ? ` Unreachable: ${unreachable.join(", ")}.` : "");
   if (reachable.length >= needed) return ["The swarm has no leader", `${managers} They are electing one.`];
   return ["The swarm has lost quorum and has no leader",
     `${managers} Nothing can be started or changed until ${needed} managers are connected.`];
 }
 
 export function drawBanner(swarm) {
-  const found = warning(swarm);
-  $("trouble").hidden = !found;
-  if (!found) return;
+  const lines = warning(swarm);
+  $("trouble").hidden = !lines;
+  if (!lines) return;
   const [headline, explanation, time] = $("trouble").children;
-  update(headline, found[0]);
-  update(explanation, found[1]);
+  update(headline, lines[0]);
+  update(explanation, lines[1]);
   time.hidden = !swarm.status;
   if (!swarm.status) return;
   update(time.firstChild, "Showing the last known state, from ", moment(swarm.shownAt));

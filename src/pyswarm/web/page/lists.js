@@ -12,7 +12,7 @@ export const TITLES = new Map([
 export class Lists {
   constructor() {
     this.kind = "";
-    this.question = 0;
+    this.latestRequest = 0;
   }
 
   /** Shows the table of a kind; "" shows none. */
@@ -25,12 +25,12 @@ export class Lists {
 
   async refresh() {
     clearTimeout(this.timer);
-    const mine = ++this.question;
+    const request = ++this.latestRequest;
     if (!this.kind) return;
     const search = $("search").value.trim();
     const content = await ask(`list/${this.kind}?${new URLSearchParams({ search })}`).then(
-      (found) => this.table(found, search), (error) => [make("p", { className: "reason" }, error.message)]);
-    if (mine !== this.question) return;
+      (result) => this.table(result, search), (error) => [make("p", { className: "reason" }, error.message)]);
+    if (request !== this.latestRequest) return;
     update($("list"), make("div", { className: "heading" }, make("h2", {}, TITLES.get(this.kind))), ...content);
     this.timer = setTimeout(() => this.refresh(), POLL_MS);
   }

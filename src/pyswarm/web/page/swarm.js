@@ -23,7 +23,7 @@ export class Swarm {
     for (const kind of KINDS) this[kind] = new Map();
     this.status = null;
     this.failure = ""; // why the server cannot be reached, or cannot read the swarm
-    this.ahead = 0;
+    this.clockOffset = 0; // how many seconds the server's clock is ahead of the viewer's
     this.reserved = new Map(); // id of a node -> kind of resource -> amount
   }
 
@@ -32,7 +32,7 @@ export class Swarm {
     for (const kind of KINDS) this[kind] = new Map(rows[kind].map((row) => [row.id, row]));
     this.status = rows.status;
     this.failure = "";
-    this.ahead = rows.now - Date.now() / 1000;
+    this.clockOffset = rows.now - Date.now() / 1000;
     this.reserved = new Map();
     for (const task of this.task.values()) this.reserve(task, 1);
   }
@@ -78,7 +78,7 @@ export class Swarm {
 
   /** The server's time in seconds since the epoch, whatever the viewer's clock says. */
   now() {
-    return Date.now() / 1000 + this.ahead;
+    return Date.now() / 1000 + this.clockOffset;
   }
 
   /** Whether the server has not reported for so long that it may have hung or vanished. */

@@ -6,7 +6,7 @@ export class WhatIf {
   constructor(swarm, nodes) {
     this.swarm = swarm;
     this.nodes = nodes;
-    this.question = 0;
+    this.latestRequest = 0;
   }
 
   get isOn() {
@@ -25,32 +25,32 @@ export class WhatIf {
 
   async ask() {
     const query = new URLSearchParams([...this.nodes.supposed].map(([id, mark]) => [mark, id]));
-    const mine = ++this.question;
-    const found = query.size
+    const request = ++this.latestRequest;
+    const prediction = query.size
       ? await ask(`whatif?${query}`).catch((error) => ({ error: error.message })) : null;
-    if (mine === this.question) this.draw(found);
+    if (request === this.latestRequest) this.draw(prediction);
   }
 
-  draw(found) {
+  draw(prediction) {
     const { nodes, swarm } = this;
     for (const chip of $("map").querySelectorAll(".task.new")) chip.remove();
     for (const chip of $("map").querySelectorAll(".task.leaving")) chip.classList.remove("leaving");
     $("outcome").replaceChildren();
-    if (!found) return;
-    const warning = found.error || found.warning;
+    if (!prediction) return;
+    const warning = prediction.error || prediction.warning;
     if (warning) $("outcome").append(make("p", { className: "reason" }, warning));
-    if (found.error) return;
-    const moves = `${counted(found.stops.length, "task")} would stop, ${found.starts.length} would start`;
-    $("outcome").append(make("p", {}, make("strong", {}, `${moves}${found.warning ? " then" : ""}.`)));
-    for (const id of found.stops) nodes.chips.get(id)?.classList.add("leaving");
+    if (prediction.error) return;
+    const moves = `${counted(prediction.stops.length, "task")} would stop, ${prediction.starts.length} would start`;
+    $("outcome").append(make("p", {}, make("strong", {}, `${moves}${prediction.warning ? " then" : ""}.`)));
+    for (const id of prediction.stops) nodes.chips.get(id)?.classList.add("leaving");
     const ids = new Map([...swarm.node.values()].map((node) => [node.name, node.id]));
-    for (const row of found.starts) {
+    for (const row of prediction.starts) {
       const name = row.slot ? `${row.service}.${row.slot}` : row.service;
       nodes.cards.get(ids.get(row.node) ?? row.node)?.lastElementChild.append(make("i", {
         className: "task new coming", title: `${name} would start on ${row.node}`, dataset: { text: name },
       }));
     }
-    $("outcome").append(make("ul", {}, ...found.waits.map((row) => {
+    $("outcome").append(make("ul", {}, ...prediction.waits.map((row) => {
       const still = this.pendingCount(row.service) >= row.count ? "still " : "";
       return make("li", {}, `${counted(row.count, "task")} of ${row.service} would ${still}be pending: ${row.reason}`);
     })));
