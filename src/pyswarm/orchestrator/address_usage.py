@@ -1,9 +1,10 @@
-"""Tracks the addresses in use on each network that the managers administer.
+"""Tracks the addresses in use on each network whose addresses the managers allocate.
 
-The managers administer networks that span nodes. Each node administers its own ``bridge``, ``host``
-and similar networks. A :class:`NetworkLeases` caches which object has which address of one network:
-services (virtual addresses), tasks, and the load balancer of each node. Both the leases and the
-position at which the search for a free address continues are derived from the objects in the store.
+The managers allocate the addresses of networks that span nodes. Each node manages its own
+``bridge``, ``host`` and similar networks. A :class:`NetworkLeases` caches which object has which
+address of one network: services (virtual addresses), tasks, and the load balancer of each node.
+Both the leases and the position at which the search for a free address continues are derived from
+the objects in the store.
 """
 
 from __future__ import annotations
@@ -16,9 +17,6 @@ from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
 from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
 from pyswarm.model.specs import NetworkAttachmentConfig, NetworkSpec
 from pyswarm.orchestrator.recent import Age, RecentHolders
-
-"""Drivers of node-local networks: the managers allocate no addresses there."""
-
 
 DEFAULT_IPAM = "default"
 
@@ -39,12 +37,13 @@ def awaits_subnets(network: Network) -> bool:
 
 
 class NetworkLeases:
-    """The leases of one network. A holder is named by the kind and id of its object."""
+    """The leases of one network. A holder is identified by the kind and id of its object, as in
+    ``"task <id>"``."""
 
     __slots__ = (
         "_addresses",
         "_families",
-        "_first",
+        "_first_config",
         "_nodes",
         "_recent",
         "_reserved",
@@ -64,7 +63,7 @@ class NetworkLeases:
                 with suppress(AddressInUse, InvalidArgument):
                     self._reserved[subnet.with_prefix(subnet.allocate(address))] = None
         self._addresses: dict[str, tuple[str, ...]] = {}
-        self._first = network.ipam[0]
+        self._first_config = network.ipam[0]
         self._nodes: dict[str, None] = {}  # the holders that are nodes
         self.unplaced: dict[str, None] = {}
         """The holders that are tasks which the scheduler has not placed yet."""
@@ -101,7 +100,7 @@ class NetworkLeases:
         reserve = 0 if config.addresses else min(len(self.unplaced), nodes - len(self._nodes))
         for subnets in self._families.values() if reserve > 0 else ():
             if sum(subnet.available for subnet in subnets) <= reserve:
-                raise AddressesExhausted(self._first.subnet, self._first.range)
+                raise AddressesExhausted(self._first_config.subnet, self._first_config.range)
         addresses = self.allocate(holder, age, config.addresses)
         self.unplaced[holder] = None
         return addresses
@@ -119,9 +118,9 @@ class NetworkLeases:
         assert holder not in self._addresses, f"{holder} has an address of {self.id} already"
         addresses: list[str] = []
         try:
-            for family, subnets in self._families.items():
-                names = [text for text in wanted if (":" in text) is family]
-                addresses.append(self._allocate_one(subnets, names))
+            for is_ipv6, subnets in self._families.items():
+                requested = [text for text in wanted if (":" in text) is is_ipv6]
+                addresses.append(self._allocate_one(subnets, requested))
                 if first_only:
                     break
         except (AddressesExhausted, AddressInUse, InvalidArgument):
@@ -152,10 +151,10 @@ class NetworkLeases:
         if holder.startswith("node "):
             self._nodes[holder] = None
 
-    def _allocate_one(self, subnets: list[Subnet], names: Sequence[str]) -> str:
-        if names:
-            subnet = self._subnet_of(names[0])
-            return subnet.with_prefix(subnet.allocate(names[0]))
+    def _allocate_one(self, subnets: list[Subnet], requested: Sequence[str]) -> str:
+        if requested:
+            subnet = self._subnet_of(requested[0])
+            return subnet.with_prefix(subnet.allocate(requested[0]))
         _search_from(subnets, self._recent.last() or ())
         for subnet in subnets[:-1]:
             try:
@@ -174,8 +173,8 @@ class NetworkLeases:
 
 def _search_from(subnets: Sequence[Subnet], last: Sequence[str]) -> None:
     """Continue the search in each subnet after the last address allocated there."""
-    family = ":" in subnets[0].cidr
-    last = [address for address in last if (":" in address) is family]
+    is_ipv6 = ":" in subnets[0].cidr
+    last = [address for address in last if (":" in address) is is_ipv6]
     if last and len(subnets) == 1:
         subnets[0].search_after(last[0])
         return

@@ -1,16 +1,18 @@
 """The allocator: virtual addresses and ports for services, addresses for tasks and load balancers.
 
-The allocator serves a service first: one virtual address on each of its networks in ``vip`` mode
-(ingress first, if it publishes ports there), and its published ports. Then it gives each NEW task
-an address on every network and makes it PENDING, which the scheduler waits for. A node gets an
-address for its load balancer on ingress and on each network that its tasks use. A network gets its
-subnets earlier, in the request that creates it (:class:`~.leases.Leases`).
+The allocator handles a service first, and gives it one virtual address on each of its networks in
+``vip`` mode (ingress first, if it publishes ports there), and its published ports. Then it gives
+each NEW task an address on every network and makes it PENDING, the state in which the scheduler
+picks it up. A node gets an address for its load balancer on ingress and on each network that its
+tasks use. A network gets its subnets earlier, in the request that creates it
+(:class:`~.leases.Leases`).
 
 A task's addresses are released when it is observed past RUNNING, everything else when its object is
 deleted. A failed allocation is retried when the resource that it lacked is released.
 
 The state here is a cache of the objects in the store. The search for a free address continues after
-that of the most recently created holder (``recent``), so a new leader chooses the same addresses.
+the address of the most recently created holder (``recent``), so a new leader chooses the same
+addresses.
 """
 
 from __future__ import annotations
@@ -62,11 +64,11 @@ class Allocator:
         "_dirty",
         "_ingress",
         "_networks",
-        "_nodes_on",
-        "_overlays",
+        "_nodes_by_network",
+        "_overlay_nodes",
         "_ports",
+        "_task_counts",
         "_tasks",
-        "_users",
         "leases",
     )
     watches: frozenset[str] = frozenset({"swarm", "network", "service", "node", "task"})
@@ -75,12 +77,14 @@ class Allocator:
         self._networks: dict[str, NetworkLeases] = {}  # by network
         self._ingress: str = ""  # the ingress network's id
         self._ports = IngressPorts()
-        self._overlays: dict[str, None] = {}  # the nodes with overlay networking
-        self._users: dict[str, dict[str, int]] = {}  # node -> network -> tasks that use it there
-        self._nodes_on: dict[str, dict[str, None]] = {}  # network -> nodes where tasks use it
+        self._overlay_nodes: dict[str, None] = {}  # the nodes with overlay networking
+        # Node -> network -> the number of tasks that use the network on that node.
+        self._task_counts: dict[str, dict[str, int]] = {}
+        # Network -> the nodes on which tasks use it.
+        self._nodes_by_network: dict[str, dict[str, None]] = {}
         self.leases: Leases = Leases()
         """The subnets and published ports in use; requests check against them."""
-        # Objects to reconcile, by kind; the kinds are served in this order.
+        # Objects to reconcile, by kind; the kinds are handled in this order.
         self._dirty: dict[str, dict[str, None]] = {
             kind: {} for kind in ("network", "service", "node", "task")
         }
@@ -115,7 +119,7 @@ class Allocator:
 
     @staticmethod
     def must_see(obj: object) -> bool:
-        """Select all objects, because an object that is set aside keeps its leases. It only gets no
+        """Select all objects, because an object that is set aside keeps its leases. It just gets no
         new ones."""
         return True
 
@@ -173,7 +177,7 @@ class Allocator:
             for config in self._networks_of(task, task.endpoint):
                 leases = self._leases_of(view, config.target)
                 if leases is not None and not leases.holds(holder):
-                    leases.allocate_to_task(holder, _age(task), config, len(self._overlays))
+                    leases.allocate_to_task(holder, _age(task), config, len(self._overlay_nodes))
         except SwarmError as error:
             return error
         return None
@@ -211,15 +215,15 @@ class Allocator:
             self._networks.pop(old.id, None)
             if self._ingress == old.id:
                 self._ingress = ""
-                self._dirty["node"].update(dict.fromkeys(self._users))
-            self._dirty["node"].update(self._nodes_on.get(old.id, ()))
+                self._dirty["node"].update(dict.fromkeys(self._task_counts))
+            self._dirty["node"].update(self._nodes_by_network.get(old.id, ()))
             self._retry_waiting(_POOLS)
         elif is_managed(new):
             if new.id not in self._networks and new.ipam:
                 self._networks[new.id] = NetworkLeases(new)
                 if new.spec.ingress:
                     self._ingress = new.id
-                    self._dirty["node"].update(dict.fromkeys(self._users))
+                    self._dirty["node"].update(dict.fromkeys(self._task_counts))
                     self._retry_waiting(_INGRESS)
                 self._retry_waiting(("network", new.id))
             elif not new.ipam and not awaits_subnets(new):
@@ -243,21 +247,21 @@ class Allocator:
     def _note_overlay(self, node_id: str, node: Node | None) -> None:
         """Track whether a node has overlay networking, so that addresses are kept for it."""
         if node and node.description and OVERLAY_LABEL in node.description.engine_labels:
-            self._overlays[node_id] = None
-        elif node_id in self._overlays:
-            del self._overlays[node_id]
+            self._overlay_nodes[node_id] = None
+        elif node_id in self._overlay_nodes:
+            del self._overlay_nodes[node_id]
             for network_id in self._networks:
                 self._retry_waiting(("network", network_id))
 
     def _on_node(self, change: Change) -> None:
         self._note_overlay(change.id, change.new)
         if change.new is not None:
-            self._users.setdefault(change.id, {})
+            self._task_counts.setdefault(change.id, {})
             self._dirty["node"][change.id] = None
             return
         self._dirty["node"].pop(change.id, None)
-        if not self._users.get(change.id):
-            self._users.pop(change.id, None)
+        if not self._task_counts.get(change.id):
+            self._task_counts.pop(change.id, None)
         for attachment in change.old.attachments:
             self._forget(attachment.network_id, f"node {change.id}")
 
@@ -299,23 +303,23 @@ class Allocator:
         """Update the number of tasks that use each network on the task's node."""
         if not task.node_id or not task.networks or task.state > TaskState.RUNNING:
             return
-        users = self._users.setdefault(task.node_id, {})
+        counts = self._task_counts.setdefault(task.node_id, {})
         for attachment in task.networks:
-            before = users.get(attachment.network_id, 0)
-            users[attachment.network_id] = before + by
+            before = counts.get(attachment.network_id, 0)
+            counts[attachment.network_id] = before + by
             if before == 0 or before + by == 0:
                 self._dirty["node"][task.node_id] = None
             if before == 0:
-                self._nodes_on.setdefault(attachment.network_id, {})[task.node_id] = None
+                self._nodes_by_network.setdefault(attachment.network_id, {})[task.node_id] = None
             if before + by == 0:
-                del users[attachment.network_id]
+                del counts[attachment.network_id]
                 self._remove_user(attachment.network_id, task.node_id)
 
     def _remove_user(self, network_id: str, node_id: str) -> None:
-        nodes = self._nodes_on[network_id]
+        nodes = self._nodes_by_network[network_id]
         del nodes[node_id]
         if not nodes:
-            del self._nodes_on[network_id]
+            del self._nodes_by_network[network_id]
 
     def _retry_waiting(self, missing: Missing) -> None:
         for kind, id in self._blocked.pop(missing, ()):
@@ -345,7 +349,7 @@ class Allocator:
 
     def _restore_node(self, node: Node) -> None:
         self._note_overlay(node.id, node)
-        self._users.setdefault(node.id, {})
+        self._task_counts.setdefault(node.id, {})
         for attachment in node.attachments:
             leases = self._networks.get(attachment.network_id)
             if leases is not None:
@@ -372,16 +376,16 @@ class Allocator:
             if network is None or network.ipam or tx.is_set_aside(network):
                 continue
             try:
-                served = self.leases.allocate(tx, network)
+                allocated = self.leases.allocate(tx, network)
             except SwarmError:
                 self._wait(_POOLS, "network", network_id)
                 continue
-            self._on_network(network, tx.update(served, because("network-allocated")))
+            self._on_network(network, tx.update(allocated, because("network-allocated")))
 
     def _allocate_dirty(
         self, tx: Transaction, kind: str, allocate: Callable[[Transaction, Any], None]
     ) -> None:
-        while self._dirty[kind] and tx.room > 0:  # serving one may free what another needs
+        while self._dirty[kind] and tx.room > 0:  # one allocation may free what another needs
             for obj in sorted(self._take_dirty(kind, tx), key=_age):
                 if tx.room <= 0:
                     self._dirty[kind][obj.id] = None
@@ -393,20 +397,20 @@ class Allocator:
         wanted = self._vip_networks(tx, service)
         if wanted is None:
             return
-        before = _vips(service)
+        current_vips = _vips(service)
         spec = endpoint_spec(service)
-        known = service.endpoint
-        same = known is not None and known.spec == spec
-        if known is None and not wanted and not spec.ports:
-            same = True  # the service needs no leases, and never had any
-        if same and [vip.network_id for vip in before] == wanted:
+        current = service.endpoint
+        is_unchanged = current is not None and current.spec == spec
+        if current is None and not wanted and not spec.ports:
+            is_unchanged = True  # the service needs no leases, and never had any
+        if is_unchanged and [vip.network_id for vip in current_vips] == wanted:
             # Its tasks may have started to wait meanwhile.
             self._retry_waiting(("service", service.id))
             return
         holder = f"service {service.id}"
         vips: list[VirtualIP] = []
         added: list[NetworkLeases] = []
-        kept = {vip.network_id: vip for vip in before}
+        kept = {vip.network_id: vip for vip in current_vips}
         try:
             for network_id in wanted:
                 if network_id in kept:
@@ -430,7 +434,7 @@ class Allocator:
         for network_id in kept:
             if network_id not in wanted:
                 self._forget(network_id, holder)
-        if known is not None and any(map(is_ingress, known.ports)):
+        if current is not None and any(map(is_ingress, current.ports)):
             self._retry_waiting(_PORTS)
         endpoint = Endpoint(spec=spec, ports=ports, virtual_ips=tuple(vips))
         tx.update(replace(service, endpoint=endpoint), because("endpoint-allocated"))
@@ -462,18 +466,18 @@ class Allocator:
     def _allocate_node(self, tx: Transaction, node: Node) -> None:
         """Give the node's load balancers an address on each network that its tasks use."""
         wanted = dict.fromkeys([self._ingress] if self._ingress else [])
-        used = sorted(id for id in self._users.get(node.id, {}) if id in self._networks)
+        used = sorted(id for id in self._task_counts.get(node.id, {}) if id in self._networks)
         wanted.update(dict.fromkeys(used))
-        have = {attachment.network_id: attachment for attachment in node.attachments}
-        if have.keys() == wanted.keys():
+        attached = {attachment.network_id: attachment for attachment in node.attachments}
+        if attached.keys() == wanted.keys():
             return
         holder = f"node {node.id}"
-        for network_id in have:
+        for network_id in attached:
             if network_id not in wanted:
                 self._forget(network_id, holder)
-        attachments = [have[id] for id in have if id in wanted]
+        attachments = [attached[id] for id in attached if id in wanted]
         for network_id in wanted:
-            if network_id in have:
+            if network_id in attached:
                 continue
             try:
                 addresses = self._networks[network_id].allocate(holder, _age(node))
@@ -553,11 +557,13 @@ class Allocator:
             try:
                 leases = self._leases_of(tx, config.target)
                 if leases is not None and config.target not in added:
-                    addresses = leases.allocate_to_task(holder, age, config, len(self._overlays))
+                    addresses = leases.allocate_to_task(
+                        holder, age, config, len(self._overlay_nodes)
+                    )
                     added[config.target] = leases
             except SwarmError:
-                for taken in added.values():
-                    taken.forget(holder)
+                for leased in added.values():
+                    leased.forget(holder)
                 self._wait(("network", config.target), "task", task.id)
                 return None
             attachments.append(NetworkAttachment(config.target, addresses, config.aliases))

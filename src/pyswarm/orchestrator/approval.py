@@ -1,9 +1,9 @@
 """Updates that wait for manual approval.
 
-With the setting ``pause-after``, an update takes that many slots, watches them for the monitor
-period and pauses. Until somebody resumes it, only these slots run the new spec: any other task that
-is created meanwhile (for a restart, a new replica, a node that joins) has the previous spec. A
-rollback returns to that spec too.
+With the setting ``pause-after``, an update replaces the tasks of that many slots, watches them for
+the monitor period and pauses. Until somebody resumes it, only these slots run the new spec: any
+other task that is created meanwhile (for a restart, a new replica, a node that joins) has the
+previous spec. A rollback returns to that spec too.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ def service_for_successor(service: Service, ended: Task, reader: Reader) -> Serv
 
 
 def approved_service(service: Service, reader: Reader) -> Service:
-    """Return the service from which to create tasks outside its update: with the previous spec, as
+    """Return the service from which to create tasks outside its update. It has the previous spec as
     long as the update awaits approval.
 
     The current spec is used if tasks of the previous one could not start, because it has other
     ports, or a secret or config that was removed.
     """
-    before = service.previous_spec
-    if before is None or not awaits_approval(service):
+    previous = service.previous_spec
+    if previous is None or not awaits_approval(service):
         return service
     version = service.previous_spec_version
-    older = replace(service, spec=before, spec_version=version)
-    if endpoint_spec(older) != endpoint_spec(service) or missing_file(reader, before.task):
+    older = replace(service, spec=previous, spec_version=version)
+    if endpoint_spec(older) != endpoint_spec(service) or missing_file(reader, previous.task):
         return service
     return older

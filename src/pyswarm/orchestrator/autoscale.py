@@ -2,7 +2,7 @@
 
 A rule is a function of a :class:`Load`. It returns how many replicas there should be, or None for
 no change, or a pair of either and a reason. Everything here is a function of its arguments: the
-caller measures, keeps the time and scales.
+caller measures the load, tracks time, and scales the service.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from pyswarm.orchestrator.reasons import because
 
 REASON_MAX = 200  # the maximum length of a reason, which is written to the log
 TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing
-_CPU = 1e9
+_NANO_CPUS_PER_CPU = 1e9
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Load:
-    """The facts about a service that its rule receives."""
+    """The measurements of a service that its scaling rule receives."""
 
     service: Service
     replicas: int
@@ -72,14 +72,16 @@ def load_of(
 ) -> Load:
     """Return the load of a service, from the CPUs and bytes that each of its tasks uses."""
     resources = service.spec.task.resources
-    may_use = resources.limits.nano_cpus or resources.reservations.nano_cpus or _CPU
+    allowed_nano_cpus = (
+        resources.limits.nano_cpus or resources.reservations.nano_cpus or _NANO_CPUS_PER_CPU
+    )
     used = sum(cpu.values()) / len(cpu) if cpu else None
     return Load(
         service,
         service.spec.mode.replicas,  # type: ignore[union-attr]  # the caller has checked it
         running,
         used,
-        None if used is None else used * _CPU / may_use,
+        None if used is None else used * _NANO_CPUS_PER_CPU / allowed_nano_cpus,
         sum(memory.values()) / len(memory) if memory else None,
     )
 

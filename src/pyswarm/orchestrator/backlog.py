@@ -3,7 +3,7 @@
 Reconcilers take pending work from it in key order, so the result does not depend on the order of
 arrival, and stop when the turn is full. Sorting the whole queue would cost every such turn time for
 all pending keys (every task, after a rack went down); a heap costs only what is taken. New keys
-enter the heap when the next key is read: many by sorting, few by pushing.
+enter the heap when the next key is read. Many keys are merged by sorting, and a few by pushing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from pyswarm.store import Reader
 K = TypeVar("K", bound=Any)
 
 _PUSH_DIVISOR = 8
-"""New keys are pushed one by one up to this fraction of the heap; sorting is cheaper for more."""
+"""New keys are pushed one by one up to the heap's size divided by this. For more keys, sorting is
+cheaper."""
 
 _SLACK = 64
 """The heap is rebuilt when its stale entries outnumber the live ones by more than this."""
@@ -93,8 +94,8 @@ ServiceOrder = tuple[int, float, str, str]
 def service_order(view: Reader, service_id: str) -> ServiceOrder:
     """Return the key by which services create their tasks: priority, age and name.
 
-    Tasks that do not fit into a turn are created later, and so queue later for room. The order must
-    therefore not depend on IDs, which are random.
+    Tasks that do not fit into a turn are created later, and so join the scheduler's queue later.
+    The order must therefore not depend on IDs, which are random.
     """
     if (service := view.service(service_id)) is None:
         return (0, 0.0, "", service_id)

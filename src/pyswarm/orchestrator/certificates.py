@@ -5,8 +5,8 @@ the next root issued. This reconciler asks ready nodes to renew (through the nod
 ``certificate``), a few at a time because the managers sign for all of them. A node that is down is
 asked when it comes back; the rotation waits until then, or until the node is removed.
 
-When no node is left, the next root becomes the swarm's root, and its join tokens replace the old
-ones. A node that reports no certificate needs no renewal: its network authenticates it.
+When all nodes have renewed, the next root becomes the swarm's root, and its join tokens replace the
+old ones. A node that reports no certificate needs no renewal: its network authenticates it.
 """
 
 from __future__ import annotations

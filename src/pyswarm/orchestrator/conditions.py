@@ -17,7 +17,7 @@ def is_job(service: Service) -> bool:
 
 
 def is_pinned(service: Service) -> bool:
-    """Return whether the service's slots are nodes."""
+    """Return whether the service has one slot per node, as a global service or global job does."""
     return isinstance(service.spec.mode, (Global, GlobalJob))
 
 
@@ -43,7 +43,8 @@ def awaits_approval(service: Service) -> bool:
 
 
 def is_paused_for_approval(status: UpdateStatus) -> bool:
-    """Return whether the update is paused because its settings say so, and not by failures."""
+    """Return whether the update is paused by its ``pause-after`` setting, rather than by
+    failures."""
     return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 
@@ -65,8 +66,8 @@ def next_run(service: Service) -> float | None:
 def has_never_run(service: Service) -> bool:
     """Return whether the job waits for its first run."""
     status = service.job_status
-    idle = status is not None and not status.last_execution
-    return idle and schedule_of(service.spec) is not None
+    has_not_run = status is not None and not status.last_execution
+    return has_not_run and schedule_of(service.spec) is not None
 
 
 def service_note(service: Service) -> str:

@@ -1,7 +1,8 @@
 """A timer queue: one deadline for each key, the earliest first.
 
 It is a heap with lazy deletion: a deadline that moved or was dropped leaves a stale entry, which is
-skipped later. Keys due at the same moment come in key order, whenever their deadlines were set.
+skipped later. Keys due at the same moment come in key order, regardless of when their deadlines
+were set.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Deadlines(Generic[K]):
         self._at[key] = at
         heappush(self._heap, (at, key))
         if len(self._heap) > 2 * len(self._at) + _SLACK:
-            self._heap = [(when, known) for known, when in self._at.items()]
+            self._heap = [(when, other) for other, when in self._at.items()]
             heapify(self._heap)
 
     def discard(self, key: K) -> None:

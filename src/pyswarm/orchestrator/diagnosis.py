@@ -75,7 +75,8 @@ class Diagnosis:
     """The error in Docker's wording."""
     is_repeated: bool
     until: float
-    """Cluster time until which failures count though no task is missing; 0.0 if none does."""
+    """The cluster time until which past failures count even if no task is missing; 0.0 if none
+    count."""
     plain: str = ""
     """The error in plain words, if they say more than ``error``."""
 
@@ -91,7 +92,8 @@ class ServiceSummary:
     running: int
     wanted: int
     completed: int
-    """The slots whose task has ended successfully and is not restarted; in a job's current run."""
+    """The number of slots whose task has ended successfully and is not restarted. For a job, only
+    the current run counts."""
     is_completed: bool
     is_scheduled: bool
     """Whether it is a job that waits for its first scheduled run."""
@@ -114,7 +116,9 @@ def summarize(
     not ready does not count as running."""
     if service.job_status is not None:
         tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
-    reported = [x for x in tasks if x.desired_state <= TaskState.COMPLETE and _is_serving(x)]
+    reported = [
+        task for task in tasks if task.desired_state <= TaskState.COMPLETE and _is_serving(task)
+    ]
     serving = [task for task in reported if not _is_absent(nodes, task.node_id)]
     slots = _task_per_slot(service, tasks)
     has_no_node = is_pinned(service) and not slots and not has_never_run(service)
@@ -129,10 +133,8 @@ def summarize(
     else:
         is_short = len(serving) + completed < wanted
 
-    relevant, diagnosis = (
-        tasks,
-        None if is_completed else diagnose_tasks(tasks, service.spec_version),
-    )
+    relevant = tasks
+    diagnosis = None if is_completed else diagnose_tasks(tasks, service.spec_version)
     if diagnosis is not None and now >= diagnosis.until:
         relevant = _without_recovered(service, tasks, nodes) if is_short else ()
         has_cause = any(map(has_problem, relevant))
@@ -165,8 +167,8 @@ def summarize(
 
 
 def service_state(service: Service, summary: ServiceSummary) -> str:
-    """Return a service's state in one word. While some tasks run, an update excuses the missing
-    ones until they are overdue."""
+    """Return a service's state in one word. During an update, missing tasks are tolerated until
+    they are overdue, as long as some tasks run."""
     update = service.update_status
     if summary.problem:
         return "failing"
@@ -179,7 +181,7 @@ def service_state(service: Service, summary: ServiceSummary) -> str:
 
 
 def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
-    """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` says that it is a
+    """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` means that it is a
     manager that does not answer. A drained worker is in maintenance, and may be in any state.
     An elastic replica without a vote may have left for good, as after every deployment."""
     name, policy = node.hostname or node.id, replica_policy(node.description)
@@ -403,7 +405,8 @@ def latest_task(tasks: Iterable[Task]) -> Task | None:
 
 
 def slot_identity(task: Task) -> tuple[str, int | str]:
-    """Return what a task shares with those before it: its service, and its slot or node."""
+    """Return the key that a task shares with its predecessors: its service, and its slot or
+    node."""
     return task.service_id, task.slot if task.has_slot_number else task.node_id
 
 
@@ -414,14 +417,15 @@ def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
 
 
 def failed_before(retry: str, why: str) -> str:
-    """Report that the attempts before a task failed, with its ``retry_note``; "" if none has."""
+    """Combine a task's ``retry_note`` with the reason why its predecessor failed; "" if there is
+    neither."""
     return f"{retry or 'failed before'}: {why}" if why else retry
 
 
 def diagnose_tasks(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
     """Return the latest problem of a service with these tasks; None if none has one.
 
-    Failures under another spec than ``spec_version``, and those that a node caused, do not extend
+    Failures under a spec other than ``spec_version``, and those that a node caused, do not extend
     ``until``, so they count only while tasks are missing.
     """
     troubled = [task for task in tasks if has_problem(task)]
@@ -429,8 +433,8 @@ def diagnose_tasks(tasks: Collection[Task], spec_version: int) -> Diagnosis | No
     if last is None:
         return _deleted_failure(tasks, spec_version)
     failed = [task for task in troubled if _has_failed(task) and task.spec_version == spec_version]
-    places = set(map(slot_identity, failed))
-    is_repeated = last in failed and len(failed) > len(places)
+    failed_slots = set(map(slot_identity, failed))
+    is_repeated = last in failed and len(failed) > len(failed_slots)
     until = max(map(crash_counts_until, failed), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 

@@ -96,9 +96,9 @@ def unfit_tasks(view: Reader, node: Node) -> list[Task]:
     ]
     if not tasks:
         return []
-    left = _FreeResources(node)
+    free = _FreeResources(node)
     return [
-        task for task in tasks if not (_meets_constraints(view, node, task) and left.take(task))
+        task for task in tasks if not (_meets_constraints(view, node, task) and free.take(task))
     ]
 
 
@@ -136,7 +136,7 @@ class _FreeResources:
             self.generic = units_of(resources)
 
     def take(self, task: Task) -> bool:
-        """Subtract what the task holds; False, with nothing subtracted, if it does not fit."""
+        """Subtract the task's resources. If it does not fit, subtract nothing and return False."""
         reserved = task.spec.resources.reservations
         if 0 < reserved.nano_cpus > self.nano_cpus or 0 < reserved.memory_bytes > self.memory_bytes:
             return False

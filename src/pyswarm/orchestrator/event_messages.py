@@ -30,7 +30,8 @@ KNOWN_EXITS = {
     139: " (segmentation fault)",
     143: " (it was asked to end)",
 }
-"""What the codes of programs that a signal ended usually mean."""
+"""The usual meaning of the exit codes of programs that were ended by a signal."""
+# Plain replacements for prefixes of Docker's error messages.
 STARTS = {
     "starting container failed: ": "the program could not be started: ",
     "node restarted": "its node restarted",
@@ -52,7 +53,7 @@ STATES = {
     TaskState.REMOVE: "is being removed from {0}",
     TaskState.ORPHANED: "was abandoned, as {0} has been down for too long",
 }
-"""What a task in each state does; ``{0}`` is its node."""
+"""The description of a task in each state; ``{0}`` is its node."""
 
 STEPS = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING)
 """Transient states on the way to RUNNING, which are not reported."""
@@ -71,9 +72,9 @@ def describe_error(error: str) -> str:
         return f"the program ended with exit code {code}{note}"
     if match := NOT_FOUND.search(error):
         return f"its program {match[1]} was not found"
-    for start, words in STARTS.items():
-        if error.startswith(start):
-            return words + error.removeprefix(start)
+    for prefix, replacement in STARTS.items():
+        if error.startswith(prefix):
+            return replacement + error.removeprefix(prefix)
     return ENDED_EARLY.sub(", since a task failed", error)
 
 
@@ -176,12 +177,12 @@ def _describe_node_change(old: Node | None, new: Node | None) -> str:
     if old is None or old.state is not new.state:
         return f"{name} is {new.state}{f' ({new.message})' if new.message else ''}"
     if old.spec.availability is not new.spec.availability:
-        takes = {
+        descriptions = {
             Availability.ACTIVE: "takes tasks again",
             Availability.PAUSE: "takes no new tasks",
             Availability.DRAIN: "was drained: its tasks go elsewhere",
         }
-        return f"{name} {takes[new.spec.availability]}"
+        return f"{name} {descriptions[new.spec.availability]}"
     if old.role is not new.role:
         return f"{name} is now a {'manager' if new.role is Role.MANAGER else 'worker'}"
     return ""

@@ -27,7 +27,7 @@ def may_change_fit(old: Node | None, new: Node | None) -> bool:
 
 
 def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
-    """Return whether ``node`` satisfies every one of these constraints, whatever tasks it has.
+    """Return whether ``node`` satisfies every one of these constraints, regardless of its tasks.
 
     As in Swarm, a malformed constraint makes the whole list pass. Specs are checked before they are
     stored, so there should be none.

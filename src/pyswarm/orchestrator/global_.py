@@ -45,7 +45,7 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 class GlobalServices:
     """Keeps one task of each global service on every node that fits."""
 
-    __slots__ = ("_nodes", "_pairs", "_services", "_with_neighbour_constraints")
+    __slots__ = ("_nodes", "_pending_nodes", "_services", "_with_neighbour_constraints")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
@@ -53,11 +53,11 @@ class GlobalServices:
         # Global services with constraints on neighbours.
         self._with_neighbour_constraints: dict[str, None] = {}
         self._nodes: dict[str, None] = {}  # nodes to check against all global services
-        self._pairs: dict[str, Backlog[str]] = {}  # service -> nodes to check for it
+        self._pending_nodes: dict[str, Backlog[str]] = {}  # service -> nodes to check for it
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> GlobalServices:
-        """Start with every pair of a global service and a node due."""
+        """Start with every node due for every global service."""
         self = cls()
         for service in view.services():
             if is_global(service):
@@ -65,7 +65,7 @@ class GlobalServices:
         return self
 
     def wake_at(self) -> float | None:
-        return 0.0 if self._nodes or self._pairs else None
+        return 0.0 if self._nodes or self._pending_nodes else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Check services and nodes that changed, and nodes whose task was deleted."""
@@ -86,14 +86,14 @@ class GlobalServices:
             for service_id in self._services:
                 self._nodes_of(service_id).add(node_id)
         self._nodes = {}
-        for service_id in sorted(self._pairs, key=lambda key: service_order(tx, key)):
+        for service_id in sorted(self._pending_nodes, key=lambda key: service_order(tx, key)):
             service = tx.service(service_id)
             if service is None or not is_global(service):
-                del self._pairs[service_id]
+                del self._pending_nodes[service_id]
                 continue
             if not self._reconcile(tx, service, rng):
                 return
-            del self._pairs[service_id]
+            del self._pending_nodes[service_id]
 
     def _on_service(self, tx: Transaction, change: Change) -> None:
         new: Service | None = change.new
@@ -101,7 +101,7 @@ class GlobalServices:
             id = change.id
             self._services.pop(id, None)
             self._with_neighbour_constraints.pop(id, None)
-            self._pairs.pop(id, None)
+            self._pending_nodes.pop(id, None)
         elif change.old is None or _is_relevant(change.old, new):
             self._track(tx, new)
 
@@ -121,7 +121,7 @@ class GlobalServices:
             task: Task = change.new or change.old
             for service_id in self._with_neighbour_constraints:
                 if service_id != task.service_id:
-                    self._nodes_of(service_id).update(place[0] for place in (old, new) if place[0])
+                    self._nodes_of(service_id).update(id for id, _ in (old, new) if id)
 
     def _queue_all_nodes(self, view: Reader, service_id: str) -> None:
         nodes = self._nodes_of(service_id)
@@ -130,15 +130,15 @@ class GlobalServices:
         nodes.update(task.node_id for task in view.tasks_of_service(service_id))
 
     def _nodes_of(self, service_id: str) -> Backlog[str]:
-        nodes = self._pairs.get(service_id)
+        nodes = self._pending_nodes.get(service_id)
         if nodes is None:
-            nodes = self._pairs[service_id] = Backlog()
+            nodes = self._pending_nodes[service_id] = Backlog()
         return nodes
 
     def _reconcile(self, tx: Transaction, service: Service, rng: Rng) -> bool:
         """Check the pending nodes of one service. Return False if the turn is full."""
         outdated = Outdated(service)
-        nodes = self._pairs[service.id]
+        nodes = self._pending_nodes[service.id]
         while (node_id := nodes.first()) is not None:
             if tx.room <= 0:
                 return False

@@ -37,7 +37,8 @@ from pyswarm.orchestrator.task import (
 from pyswarm.store import Changes, Reader, Transaction
 
 RUNS_KEPT = 5
-"""Iterations whose ended tasks are kept, the current one included. Swarm keeps all of them."""
+"""The number of iterations whose ended tasks are kept, the current one included. Swarm keeps all of
+them."""
 
 
 class Jobs:
@@ -66,7 +67,8 @@ class Jobs:
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
-        """Process jobs that changed, slots whose tasks changed, and nodes that fit differently."""
+        """Process jobs that changed, slots whose tasks changed, and nodes whose eligibility may
+        have changed."""
         for change in changed:
             if change.kind == "task":
                 self._on_task(change.old, change.new)
@@ -82,16 +84,16 @@ class Jobs:
             self._due.discard(due)
 
     def _on_service(self, old: Service | None, new: Service | None) -> None:
-        task = new if new is not None else old
-        assert task is not None
-        if not is_job(task):
+        service = new if new is not None else old
+        assert service is not None
+        if not is_job(service):
             return
-        same = old is not None and new is not None and old.spec is new.spec
-        if same and old is not None and old.job_status == task.job_status:
+        is_same_spec = old is not None and new is not None and old.spec is new.spec
+        if is_same_spec and old is not None and old.job_status == service.job_status:
             return
-        self._runs.pop(task.id, None)
-        self._nodes.pop(task.id, None)
-        self._global.pop(task.id, None)
+        self._runs.pop(service.id, None)
+        self._nodes.pop(service.id, None)
+        self._global.pop(service.id, None)
         if new is not None:
             self._due.add(new.id)
             if isinstance(new.spec.mode, GlobalJob):
@@ -152,8 +154,8 @@ class Jobs:
                 return None
             run = self._runs[service.id] = Run(iteration, current)
         for slot in run.touched:
-            held = tasks_of_slot(tx, service, slot, "")
-            run.set(slot, slot_state([task for task in held if task.job_iteration == iteration]))
+            tasks = tasks_of_slot(tx, service, slot, "")
+            run.set(slot, slot_state([task for task in tasks if task.job_iteration == iteration]))
         run.touched.clear()
         return run
 

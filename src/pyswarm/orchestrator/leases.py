@@ -8,7 +8,7 @@ They catch up with that log before each query, and are rolled back with a reques
 Choosing a subnet leases nothing; writing the network does.
 
 When a new turn begins, the last one was either committed or dropped. The version that the new turn
-is based on tells which, and the leases of a dropped turn are undone.
+is based on shows which, and the leases of a dropped turn are undone.
 """
 
 from __future__ import annotations
@@ -141,14 +141,14 @@ class Leases:
         self._journal.checkpoint()
         tx.follow(self)
 
-    def _end(self, next_: Transaction) -> None:
-        last = self._tx
-        if last is None:
+    def _end(self, next_tx: Transaction) -> None:
+        previous = self._tx
+        if previous is None:
             return
-        if next_.based_on >= last.version and not last.is_fork:
-            self._catch_up(last)
+        if next_tx.based_on >= previous.version and not previous.is_fork:
+            self._catch_up(previous)
         else:
-            self.undo(last, 0)
+            self.undo(previous, 0)
 
     def _catch_up(self, tx: Transaction) -> None:
         for change in tx.changes_since(self._position):
@@ -156,11 +156,11 @@ class Leases:
                 self._apply(self._position, change)
             self._position += 1
 
-    def _apply(self, place: int, change: Change) -> None:
+    def _apply(self, position: int, change: Change) -> None:
         mark = len(self._journal)
         self._on_change(change.kind, change.old, change.new)
         if len(self._journal) > mark:
-            self._marks.append((place, mark))
+            self._marks.append((position, mark))
 
     # -- handling changes
 

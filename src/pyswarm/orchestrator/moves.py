@@ -39,7 +39,8 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 
 
 class Moves:
-    """Creates the successors of tasks that are to move, and shuts the old ones down in time."""
+    """Creates the successors of tasks that are to move, and shuts the old ones down once their
+    successors run."""
 
     __slots__ = ("_due", "_leaving")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
@@ -71,7 +72,7 @@ class Moves:
             elif change.kind == "node" and _may_drain(change):
                 for task in tx.tasks_of_node(change.id):
                     self._note(task)
-            elif change.kind == "node" and self._leaving and _was_drained(change):
+            elif change.kind == "node" and self._leaving and _was_unavailable(change):
                 ids = (task.service_id for task in tx.tasks_of_node(change.id))
                 self._due.update(id for id in ids if id in self._leaving)
         while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
@@ -109,23 +110,23 @@ class Moves:
             if task.takes_over:
                 self._take_over(tx, service, task)
         tasks.sort(key=lambda task: (task.slot, task.id))
-        coming = sum(_is_pending_successor(task) for task in tasks)
+        in_progress = sum(_is_pending_successor(task) for task in tasks)
         limit = settings(service).parallelism or len(tasks)
         for task in tasks:
             current = tx.task(task.id)
             if current is None or not is_wanted(current) or has_ended(current):
                 continue
-            if _is_replaced(tx, current):
+            if _is_replaced_by_update(tx, current):
                 self._keep_watching(current)
             elif waits_for_successor(tx, service, current, tx.node(current.node_id)):
                 self._keep_watching(current)
                 _replace_drained(tx, service, current, now, rng)
             elif current.move_to:
                 self._keep_watching(current)
-                if before := successors(tx, current):
-                    _end_if_failed(tx, before[-1])
-                elif coming < limit and not is_updating(service):
-                    coming += 1
+                if attempts := successors(tx, current):
+                    _end_if_failed(tx, attempts[-1])
+                elif in_progress < limit and not is_updating(service):
+                    in_progress += 1
                     _move(tx, service, current, rng)
 
     def _keep_watching(self, task: Task) -> None:
@@ -159,9 +160,9 @@ def _may_drain(change: Change) -> bool:
     return new is not None and is_invalid_node(new) and (old is None or old.spec != new.spec)
 
 
-def _was_drained(change: Change) -> bool:
-    """Return whether a drained node accepts tasks again, so that tasks which were waiting to leave
-    it may stay."""
+def _was_unavailable(change: Change) -> bool:
+    """Return whether the node was drained or down before the change. It may now accept tasks again,
+    so that tasks which were waiting to leave it may stay."""
     return change.old is not None and is_invalid_node(change.old)
 
 
@@ -171,7 +172,7 @@ def successors(tx: Reader, task: Task) -> list[Task]:
     return [other for other in siblings if other.takes_over == task.id]
 
 
-def _is_replaced(tx: Reader, task: Task) -> bool:
+def _is_replaced_by_update(tx: Reader, task: Task) -> bool:
     """Return whether a start-first update has already created a successor of this task."""
     return any(
         other.created_at > task.created_at
@@ -187,11 +188,11 @@ def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, 
 
     A failed successor counts as in progress until its delay is over and ``Restarts`` shuts it down.
     """
-    before = successors(tx, task)
-    if any(map(is_wanted, before)):
+    attempts = successors(tx, task)
+    if any(map(is_wanted, attempts)):
         return
-    failed = failures_in_row(before[-1]) if before else 0
-    delay = restart_delay(task.spec.restart, failed) if before else 0.0
+    failed = failures_in_row(attempts[-1]) if attempts else 0
+    delay = restart_delay(task.spec.restart, failed) if attempts else 0.0
     successor = new_task(
         tx,
         service_for_successor(service, task, tx),

@@ -4,8 +4,8 @@ A node that went down may come back, and until then nobody knows whether its tas
 24 hours they become ORPHANED, which frees their addresses and lets the reaper delete those that
 were to be removed. When a node is removed, its tasks become ORPHANED at once.
 
-This reconciler also takes the step before that for a node that still sends heartbeats: if the node
-reports an outage of its executor, it is marked as down when its grace period ends at ``down_at``.
+This reconciler also handles a node that still sends heartbeats but reports an outage of its
+executor: it marks that node as down when its grace period ends at ``down_at``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The placer: connects the scheduler to the store.
 
-The scheduler decides (:mod:`pyswarm.scheduler`); the placer tells it what changed and writes its
+The scheduler decides (:mod:`pyswarm.scheduler`); the placer passes changes to it and writes its
 decisions. Both see a task from PENDING on, when the allocator is done with it. A task without a
 node gets one. A task that was created for a node (a global service's) is confirmed there. The
 scheduler counts its decisions at once, so it ignores them when they come back as changes.
@@ -149,7 +149,7 @@ def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
 
 
 def _record_slot_nodes(tx: Transaction, service_id: str) -> None:
-    """Store where a sticky service's slots are, since their old tasks are deleted in time."""
+    """Store where a sticky service's slots are, since their old tasks are eventually deleted."""
     if (service := tx.service(service_id)) is None:
         return
     nodes: tuple[str, ...] = ()

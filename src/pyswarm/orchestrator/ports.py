@@ -65,8 +65,8 @@ def published_ports(service: Service) -> tuple[PortUse, ...]:
         return ()
     if service.endpoint and service.endpoint.spec != service.spec.endpoint:
         # An update changed the ports in this turn: only numbers that the swarm chose are kept.
-        chosen = {_same_target(port) for port in requested if not port.published_port}
-        given = tuple(port for port in given if _same_target(port) in chosen)
+        chosen = {_target_key(port) for port in requested if not port.published_port}
+        given = tuple(port for port in given if _target_key(port) in chosen)
     uses = ((*_key(port), is_ingress(port)) for port in (*requested, *given) if port.published_port)
     return tuple(dict.fromkeys(uses))
 
@@ -106,7 +106,7 @@ def _key(port: PortConfig) -> PortKey:
     return str(port.protocol), port.published_port
 
 
-def _same_target(port: PortConfig) -> tuple[str, str, int, str]:
+def _target_key(port: PortConfig) -> tuple[str, str, int, str]:
     """Return the fields by which an update recognises a port, to keep its chosen number."""
     return port.name, str(port.protocol), port.target_port, str(port.publish_mode)
 
@@ -151,7 +151,8 @@ class IngressPorts:
         numbers = [port.published_port for port in wanted]
         self._search_from_last()
         try:
-            for at, port in sorted(enumerate(wanted), key=lambda pair: not pair[1].published_port):
+            fixed_first = sorted(enumerate(wanted), key=lambda pair: not pair[1].published_port)
+            for index, port in fixed_first:
                 if not is_ingress(port):
                     continue
                 key = (
@@ -162,7 +163,7 @@ class IngressPorts:
                     key = protocol, self._leases.allocate(protocol, number, holder=holder)
                     taken.append(key)
                 keep[key] = None
-                numbers[at] = key[1]
+                numbers[index] = key[1]
         except SwarmError:
             for key in taken:
                 self._leases.release(*key)
@@ -235,6 +236,6 @@ def _previous_port(
     """Return the port chosen earlier for this target; number 0 if there is none."""
     for old in before:
         key = _key(old)
-        if _same_target(old) == _same_target(port) and key in held and key not in keep:
+        if _target_key(old) == _target_key(port) and key in held and key not in keep:
             return key
     return str(port.protocol), 0

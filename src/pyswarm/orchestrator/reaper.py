@@ -38,11 +38,11 @@ SlotName = tuple[str, int, str]  # service id, slot, and node id (global service
 class Reaper:
     """Deletes removed tasks, and history beyond its limit."""
 
-    __slots__ = ("_gone", "_removed", "_slots")
+    __slots__ = ("_deleted_services", "_removed", "_slots")
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
     def __init__(self) -> None:
-        self._gone: dict[str, None] = {}  # deleted services whose tasks are not all marked yet
+        self._deleted_services: dict[str, None] = {}  # their tasks are not all marked yet
         self._removed: Backlog[str] = Backlog()  # tasks marked for removal
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
 
@@ -60,7 +60,7 @@ class Reaper:
         return self
 
     def wake_at(self) -> float | None:
-        return 0.0 if self._gone or self._removed or self._slots else None
+        return 0.0 if self._deleted_services or self._removed or self._slots else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process tasks that were created, ended or lost their service, and changed limits."""
@@ -72,7 +72,7 @@ class Reaper:
                 self._on_service(tx, change)
             elif change.kind == "swarm":
                 self._on_swarm(tx, change)
-        if self._gone:
+        if self._deleted_services:
             self._mark_removed(tx)
         if self._removed:
             self._delete_removed(tx)
@@ -92,14 +92,14 @@ class Reaper:
             service = view.service(task.service_id)
             if service is not None:
                 return service.id, task.slot, task.node_id if is_pinned(service) else ""
-            self._gone[task.service_id] = None
+            self._deleted_services[task.service_id] = None
         return None
 
     def _on_service(self, tx: Transaction, change: Change) -> None:
         old: Service | None = change.old
         new: Service | None = change.new
         if new is None:
-            self._gone[change.id] = None
+            self._deleted_services[change.id] = None
         elif old is not None and _max_attempts(old) != _max_attempts(new):
             for task in tx.tasks_of_service(new.id):
                 self._queue(tx, task)
@@ -115,7 +115,7 @@ class Reaper:
                 self._queue(tx, task)
 
     def _mark_removed(self, tx: Transaction) -> None:
-        for service_id in sorted(self._gone):
+        for service_id in sorted(self._deleted_services):
             for task in tx.tasks_of_service(service_id):
                 if task.desired_state is TaskState.REMOVE:
                     continue
@@ -123,7 +123,7 @@ class Reaper:
                     return
                 marked = with_desired(task, TaskState.REMOVE)
                 self._queue(tx, tx.update(marked, because("service-removed")))
-            del self._gone[service_id]
+            del self._deleted_services[service_id]
 
     def _delete_removed(self, tx: Transaction) -> None:
         while tx.room > 0 and (task_id := self._removed.pop()) is not None:

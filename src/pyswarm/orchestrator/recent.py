@@ -35,7 +35,7 @@ class RecentHolders(Generic[V]):
         self._ages[holder] = age
         insort(self._order, (age, holder))
         if len(self._order) > 2 * len(self._ages) + _SLACK:
-            self._order = sorted((old, known) for known, old in self._ages.items())
+            self._order = sorted((key, name) for name, key in self._ages.items())
 
     def drop(self, holder: str) -> None:
         if self._ages.pop(holder, None) is not None:

@@ -83,8 +83,8 @@ def _may_kill_slot(tx: Transaction, change: Change) -> bool:
         if is_wanted(old):
             return True
         service = tx.service(old.service_id)
-        left = tx.tasks_of_slot(old.service_id, old.slot)
-        return service is not None and not updatable(left, service)
+        remaining = tx.tasks_of_slot(old.service_id, old.slot)
+        return service is not None and not updatable(remaining, service)
     if not is_wanted(old) or is_wanted(change.new):
         return False
     service = tx.service(old.service_id)
@@ -95,7 +95,7 @@ def _may_kill_slot(tx: Transaction, change: Change) -> bool:
 def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     """Bring one service to its number of slots. Return False if the turn is full."""
     assert isinstance(service.spec.mode, ReplicatedMode)
-    need = service.spec.mode.replicas
+    replicas = service.spec.mode.replicas
     slots: dict[int, list[Task]] = {}
     for task in tx.tasks_of_service(service.id):
         slots.setdefault(task.slot, []).append(task)
@@ -112,7 +112,7 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         else:
             dead[slot] = tasks
     done = True
-    if (missing := need - len(alive)) > 0:
+    if (missing := replicas - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
         done = _create(tx, service, _free_slots(alive, min(missing, allowed)), rng) == missing
         # The numbers are sorted, so bisection counts the free slots below each dead one.
@@ -120,9 +120,9 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}
         # A dead slot that is about to be filled keeps its history.
         dead = {slot: tasks for slot, tasks in dead.items() if free_before[slot] >= missing}
-    elif len(alive) > need:
-        victims = {slot: slots[slot] for slot in victim_slots(alive, need)}
-        done = _remove(tx, victims, "scale-down", need)
+    elif len(alive) > replicas:
+        victims = {slot: slots[slot] for slot in victim_slots(alive, replicas)}
+        done = _remove(tx, victims, "scale-down", replicas)
     return _remove(tx, dead, "slot-dead") and done
 
 
@@ -171,19 +171,19 @@ def victim_slots(alive: dict[int, list[Task]], keep: int) -> list[int]:
     Slots without exactly one placed task go first, then those on the nodes with most of the
     service's tasks. Among equals, slots that do not run and slots with high numbers go first.
     """
-    walk = sorted(alive, key=lambda slot: (not _is_running(alive[slot]), slot))
-    copies: dict[str, int] = {}
+    ordered = sorted(alive, key=lambda slot: (not _is_running(alive[slot]), slot))
+    tasks_per_node: dict[str, int] = {}
     rank: dict[int, tuple[bool, int]] = {}
-    for slot in walk:
+    for slot in ordered:
         tasks = alive[slot]
         if len(tasks) == 1 and tasks[0].node_id:
             node_id = tasks[0].node_id
-            copies[node_id] = copies.get(node_id, 0) + 1
-            rank[slot] = (False, copies[node_id])
+            tasks_per_node[node_id] = tasks_per_node.get(node_id, 0) + 1
+            rank[slot] = (False, tasks_per_node[node_id])
         else:
             rank[slot] = (True, 0)
-    walk.sort(key=lambda slot: rank[slot])
-    return sorted(walk[keep:])
+    ordered.sort(key=lambda slot: rank[slot])
+    return sorted(ordered[keep:])
 
 
 def _is_running(tasks: Iterable[Task]) -> bool:

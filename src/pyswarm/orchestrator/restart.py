@@ -58,7 +58,8 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 
 
 class Restarts:
-    """Replaces ended tasks by the restart policy, and starts their successors in time."""
+    """Replaces ended tasks according to the restart policy, and starts their successors when they
+    are due."""
 
     __slots__ = ("_delays", "_to_check", "_waiting", "_waiting_for_service")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
@@ -109,8 +110,7 @@ class Restarts:
             for waiting in self._waiting_for_service.values():
                 waiting.pop(old.id, None)
         if new is None or has_stopped(new, tx):
-            gone = change.id
-            self._to_check.update(self._waiting.pop(gone, ()))
+            self._to_check.update(self._waiting.pop(change.id, ()))
         if new is None or new.desired_state > TaskState.COMPLETE:
             self._delays.discard(change.id)
             return
@@ -153,9 +153,9 @@ class Restarts:
     def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
         service = tx.service(task.service_id)
         if service is not None and service.after:
-            if others := awaited_services(tx, service):
-                for other in others:
-                    self._waiting_for_service.setdefault(other, {})[task.id] = None
+            if dependencies := awaited_services(tx, service):
+                for dependency in dependencies:
+                    self._waiting_for_service.setdefault(dependency, {})[task.id] = None
                 return False
             tx.update(replace(service, after=()), because("first-start"))
         if now < task.start_after:

@@ -135,17 +135,19 @@ class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
     __slots__ = (
-        *(
-            "_delayed",
-            "_dirty",
-            "_heap",
-            "_new",
-            "_pause_after",
-            "_trial_s",
-            "_trials",
-            "_unplaced",
-        ),
-        *("busy", "outdated", "service", "settings", "up"),
+        "_delayed",
+        "_dirty",
+        "_heap",
+        "_new",
+        "_pause_after",
+        "_trial_s",
+        "_trials",
+        "_unplaced",
+        "busy",
+        "outdated",
+        "service",
+        "settings",
+        "up",
     )
 
     def __init__(self, service: Service, reader: Reader) -> None:
@@ -227,10 +229,9 @@ class Rollout:
                 continue
             if task.running_at or has_ended(task):
                 running_since = task.running_at or reported_at(task)
-                is_own = self.has_created(task)
-                return SlotPhase.UP, running_since if is_own else max(
-                    running_since, task.start_after
-                )
+                if self.has_created(task):
+                    return SlotPhase.UP, running_since
+                return SlotPhase.UP, max(running_since, task.start_after)
             if is_wanted(task):
                 return SlotPhase.UNPLACED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
@@ -267,7 +268,8 @@ class Rollout:
     def has_failed(self, task: Task) -> bool:
         """Return whether the task counts as a failure of this update.
 
-        This update created it, and it ended by itself before it ran or within ``monitor`` after.
+        That is the case if this update created it, and it ended by itself, either before it ran or
+        within ``monitor`` seconds of starting.
         """
         if task.state not in _FAILURES or not self.has_created(task):
             return False
@@ -284,8 +286,8 @@ class Rollout:
         monitors at least one task of the new spec.
         """
         self._delayed.pop_due(now)
-        workers = self.settings.parallelism
-        if workers and len(self.busy) + len(self._delayed) >= workers:
+        parallelism = self.settings.parallelism
+        if parallelism and len(self.busy) + len(self._delayed) >= parallelism:
             return None
         if self.is_paused_for_approval or self._trial_ends_at(now) is not None:
             return None
@@ -314,10 +316,10 @@ class Rollout:
     def ends_at(self) -> float:
         """Return the end of the final monitoring period, if no slot is dirty, busy or delayed."""
         delay = self.settings.delay
-        watched = self.settings.monitor
-        assert watched is not None
-        done = max(self.up.values()) + delay if self.up else self.started_at
-        return done + (delay + FINAL_SLACK if delay >= watched else watched)
+        monitor_s = self.settings.monitor
+        assert monitor_s is not None
+        done_at = max(self.up.values()) + delay if self.up else self.started_at
+        return done_at + (delay + FINAL_SLACK if delay >= monitor_s else monitor_s)
 
     def wake_at(self, now: float) -> float | None:
         """Return the time at which the next step becomes possible without any other change."""

@@ -48,13 +48,13 @@ class Run:
         self.touched: dict[int, None] = {}
         """Slots whose tasks have changed since they were last read."""
         self._slots: dict[int, SlotState] = {}  # slots that are not free
-        self._freed: Backlog[int] = Backlog()  # free slots below the first never used
-        self._unused = 0
+        self._freed: Backlog[int] = Backlog()  # free slots below `_unused`
+        self._unused = 0  # the lowest slot that was never used
         slots: dict[int, list[Task]] = {}
         for task in tasks:
             slots.setdefault(task.slot, []).append(task)
-        for slot, held in slots.items():
-            self.set(slot, slot_state(held))
+        for slot, slot_tasks in slots.items():
+            self.set(slot, slot_state(slot_tasks))
 
     def __len__(self) -> int:
         return len(self._slots)

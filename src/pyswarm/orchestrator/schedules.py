@@ -42,7 +42,7 @@ an older version, no job runs on a schedule, and requests that set one are refus
 UPGRADE_CHECK_S = 60.0  # the time between checks of whether all managers are upgraded
 
 CLOCK_SET_BACK_S = 60.0
-"""A clock that goes back by more than this was set; the schedules are then read again."""
+"""If the clock goes back by more than this, it was adjusted, and the schedules are read again."""
 
 WRONG_CLOCK_S = 86400.0
 """If a schedule was processed up to more than a day ahead, a leader's clock was wrong. The schedule
@@ -52,11 +52,11 @@ then starts over from the present, or else the job might not run for years."""
 class Schedules:
     """The times of the next runs, by the wall clock; a cache of the services."""
 
-    __slots__ = ("_due", "_seen", "are_used")
+    __slots__ = ("_due", "_last_wall_time", "are_used")
 
     def __init__(self, services: Iterable[Service] = ()) -> None:
         self._due: Deadlines[str] = Deadlines()
-        self._seen = 0.0
+        self._last_wall_time = 0.0
         # Whether any service has had a schedule; in most swarms none has.
         self.are_used: bool = False
         for service in services:
@@ -76,10 +76,10 @@ class Schedules:
 
     def take_due(self, view: Reader, wall: float) -> list[str]:
         """Return the services for which :func:`run_due` has something to write."""
-        if wall < self._seen - CLOCK_SET_BACK_S:
+        if wall < self._last_wall_time - CLOCK_SET_BACK_S:
             for service in view.services():
                 self.note(service.id, service)
-        self._seen = wall
+        self._last_wall_time = wall
         due = []
         for service_id in self._due.pop_due(wall, CHECKS_PER_STEP_MAX):
             if view.swarm.format < SCHEDULES_FORMAT:
@@ -139,5 +139,5 @@ def runs_in_progress(reader: Reader, service: Service) -> int:
 
 
 def may_overlap(service: Service) -> bool:
-    """Return whether a run of the job is still in progress when the next one begins."""
+    """Return whether a run of the job may still be in progress when the next one begins."""
     return SCHEDULE in service.spec.labels and overlap_of(service.spec) == "allow"

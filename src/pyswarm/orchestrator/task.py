@@ -114,7 +114,8 @@ def new_task(
     kept_room: KeptRoom | None = None,
 ) -> Task:
     """Build a NEW task from the service's current spec; the caller writes it. The task starts later
-    if the service waits for others. It inherits the seniority of the tasks that it ``succeeds``."""
+    if the service waits for others. It inherits the queue position of the tasks that it
+    ``succeeds``."""
     if service.after:
         desired = TaskState.READY
     spec = service.spec.task
@@ -163,9 +164,9 @@ def resources_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
 def _wanted_endpoint(service: Service) -> Endpoint:
     """Return the endpoint of a new task; the allocator fills in what was allocated."""
     wanted = endpoint_spec(service)
-    known = service.endpoint
-    if known is not None and known.spec == wanted:
-        return known
+    current = service.endpoint
+    if current is not None and current.spec == wanted:
+        return current
     return _BARE_ENDPOINT if wanted is DEFAULT_ENDPOINT_SPEC else Endpoint(spec=wanted)
 
 
@@ -175,12 +176,12 @@ def attempts_used(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
     A task counts if it ended by itself; one that lost its node does not. The count covers the
     task's own spec version, and starts over with a task that an update or scaling created.
     """
-    same = sorted(
+    same_spec = sorted(
         (other for other in slot_tasks if other.spec_version == task.spec_version),
         key=lambda other: other.created_at,
     )
     used: list[Task] = []
-    for other in reversed(same):
+    for other in reversed(same_spec):
         if other.id != task.id and ended_by_itself(other):
             used.append(other)
         if other.origin is not TaskOrigin.RESTARTED:
@@ -339,7 +340,8 @@ class Outdated:
 
 
 def waits_for_successor(view: Reader, service: Service, task: Task, node: Node | None) -> bool:
-    """Return whether a task of a drained node runs on until its successor runs; see ``moves``."""
+    """Return whether a task of a drained node keeps running until its successor runs; see
+    ``moves``."""
     if not stays_for_successor(task, service, node):
         return False
     return view.has_swarm and view.swarm.format >= MOVES_FORMAT

@@ -11,7 +11,7 @@ the new spec runs in the slot. A slot that already has a task of the new spec ke
 others.
 
 A gang must stay complete, so its old task is shut down only when the new one has a node or a
-reservation. If the new spec fits nowhere, all old tasks run on.
+reservation. If the new spec fits nowhere, all old tasks keep running.
 
 A paused update stays paused until it is resumed or the service is updated again; slots already
 taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
@@ -69,7 +69,7 @@ def admit_unchanged(tx: Transaction, service: Service) -> Service:
 
 
 class Updates:
-    """Replaces outdated tasks by tasks of their service's current spec."""
+    """Replaces outdated tasks with tasks of their service's current spec."""
 
     __slots__ = ("_admit", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
@@ -133,23 +133,23 @@ class Updates:
         old: Task | None = change.old
         new: Task | None = change.new
         task = change.old if new is None else new
-        runs = (
+        has_started = (
             new is not None
             and new.state is TaskState.RUNNING
             and (old is None or old.state is not TaskState.RUNNING)
             and new.origin is not TaskOrigin.CREATED
         )
         may_have_room = task.desired_state is TaskState.READY and task.origin is TaskOrigin.UPDATED
-        if runs or may_have_room or task.service_id in self._rollouts:
+        if has_started or may_have_room or task.service_id in self._rollouts:
             self._touch(task)
 
-    def _on_deletion(self, tx: Transaction, gone: Task) -> None:
+    def _on_deletion(self, tx: Transaction, deleted: Task) -> None:
         """Compare the service again if an older task, of another spec, now counts for its slot."""
-        service = tx.service(gone.service_id)
+        service = tx.service(deleted.service_id)
         if service is None or is_job(service) or service.update_status is not None:
             return
-        left = live_tasks(tx.tasks_of_slot(service.id, *slot_key(gone)), service, tx)
-        if left and not is_wanted(left[0]) and Outdated(service)(left[0], tx):
+        live = live_tasks(tx.tasks_of_slot(service.id, *slot_key(deleted)), service, tx)
+        if live and not is_wanted(live[0]) and Outdated(service)(live[0], tx):
             self._unread[service.id] = self._due[service.id] = None
 
     def _on_node(self, tx: Transaction, change: Change) -> None:
@@ -314,12 +314,14 @@ def _pause_for_approval(
     tx: Transaction, rollout: Rollout, status: UpdateStatus, now: float
 ) -> None:
     """Pause the update until somebody resumes it or rolls it back."""
-    done, left = len(rollout.up), rollout.dirty
-    message = f"update paused after {done} of {done + left} slots, to be resumed or rolled back"
-    held = attrs.evolve(
+    done, remaining = len(rollout.up), rollout.dirty
+    message = (
+        f"update paused after {done} of {done + remaining} slots, to be resumed or rolled back"
+    )
+    paused = attrs.evolve(
         status, state=UpdateState.PAUSED, message=message, slots_done=done, held_at=now
     )
-    tx.update(replace(rollout.service, update_status=held), because("update-held", done))
+    tx.update(replace(rollout.service, update_status=paused), because("update-held", done))
 
 
 def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: float) -> None:
@@ -541,8 +543,8 @@ def _count_failures(
             return False
     if failed:
         status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
-        written = replace(service, update_status=status)
-        rollout.service = tx.update(written, because("update-progress", failed[-1].id))
+        updated = replace(service, update_status=status)
+        rollout.service = tx.update(updated, because("update-progress", failed[-1].id))
     return True
 
 

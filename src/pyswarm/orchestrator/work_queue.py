@@ -5,7 +5,7 @@ workers. One that changes during its call is queued again when the call is done.
 
 After a call has failed, a change to something *related*, which the object owns or watches, shortens
 the back-off. The failing call may itself have caused that change, though. So each source of changes
-has a back-off of its own, which grows whenever that source brings a call forward. A source that
+has a back-off of its own, which grows whenever that source causes an early call. A source that
 changes after every call soon waits as long as the object does, and one that was quiet acts at once.
 """
 
@@ -19,12 +19,13 @@ from pyswarm.backoff import backoff
 from pyswarm.orchestrator.deadlines import Deadlines
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 300.0
-"""The pause after an object's first failure in a row, which doubles up to the second value."""
+"""The delay after an object's first failure, and the limit up to which it doubles with each further
+one."""
 
 
 @attrs.define
 class _Failures:
-    """The failures in a row of one object."""
+    """The consecutive failures of one object."""
 
     count: int = 0
     last_at: float = 0.0
