@@ -3,9 +3,9 @@ leader.
 
 Read :mod:`pyswarm.agent.progress` first (the steps of a task), then :mod:`pyswarm.agent.worker`
 (all tasks of a node), :mod:`pyswarm.agent.session` (the session with the leader) and
-:mod:`pyswarm.agent.agent`, which connects them. :mod:`pyswarm.agent.executor` is the protocol for
-what runs the tasks, and :mod:`pyswarm.agent.abilities` has its optional parts. All of this is pure
-code; ``pyswarm.executors`` does the I/O.
+:mod:`pyswarm.agent.agent`, which connects them. :mod:`pyswarm.agent.executor` is the protocol of
+executors, which run the tasks, and :mod:`pyswarm.agent.abilities` has its optional parts. All of
+this is pure code; ``pyswarm.executors`` does the I/O.
 """
 
 from pyswarm.agent.agent import Agent as Agent

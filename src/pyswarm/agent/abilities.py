@@ -36,7 +36,7 @@ class DeclaresFields(Protocol):
 
     @property
     def honours(self) -> Mapping[str, object]:
-        """For each field, a value that prints as a
+        """The level of support for each field, as a value that prints as a
         :class:`~pyswarm.executors.field_support.Support`."""
         ...
 
@@ -90,14 +90,14 @@ class ListsProcesses(Protocol):
     """Lists the processes of tasks, for ``docker top``."""
 
     async def processes(self, task_id: str, /) -> Sequence[int]:
-        """Return the process ids, as this host numbers them."""
+        """Return the process ids, in this host's PID namespace."""
         ...
 
 
 @exported_by("pyswarm.executors")
 @runtime_checkable
 class JoinsNetworks(Protocol):
-    """Runs tasks in the network namespaces that :attr:`TaskContext.attach` makes."""
+    """Runs tasks in the network namespaces that :attr:`TaskContext.attach` creates."""
 
     @property
     def joins_networks(self) -> bool:
@@ -137,8 +137,8 @@ class ReachesTasks(Protocol):
     async def reach(self, task_id: str, port: int, protocol: str, /) -> tuple[str, int] | None:
         """Return the address and port on this host at which the task serves its target ``port``.
 
-        None until the task listens there. It is asked again whenever a connection is refused.
-        ``protocol`` is ``tcp`` or ``udp``. Raises ``TaskGone``.
+        The result is None until the task listens there. This method is called again whenever a
+        connection is refused. ``protocol`` is ``tcp`` or ``udp``. Raises ``TaskGone``.
         """
         ...
 
@@ -164,7 +164,7 @@ class Execution(Protocol):
         ...
 
     async def wait(self) -> int:
-        """Wait for its end and return the exit code."""
+        """Wait until it exits, and return the exit code."""
         ...
 
     def close(self) -> None:
@@ -210,7 +210,7 @@ class CopiesFiles(Protocol):
     """
 
     def copy_out(self, task_id: str, path: str, /) -> AsyncGenerator[bytes, None]:
-        """Yield an archive of a file, or of a directory with all that is in it."""
+        """Yield an archive of a file, or of a directory and its contents."""
         ...
 
     async def copy_in(
@@ -292,7 +292,7 @@ class ReportsOutages(Protocol):
 @exported_by("pyswarm.executors")
 @runtime_checkable
 class TellsWhetherClosed(Protocol):
-    """Knows whether it was closed: an executor serves one node and cannot be used again."""
+    """Reports whether it was closed: an executor serves one node and cannot be used again."""
 
     @property
     def is_closed(self) -> bool: ...

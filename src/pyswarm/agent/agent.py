@@ -136,12 +136,13 @@ class Agent:
         """Return when the next :class:`Tick` is due (monotonic seconds), None without one."""
         if self._stopping:
             return None
-        first, report_at = self._session.wake_at(), self._reporter.due_at
-        if (at := self._worker.wake_at()) is not None and (first is None or at < first):
-            first = at
-        if report_at is not None and (first is None or report_at < first) and self._session.is_open:
-            first = report_at
-        return first
+        earliest, report_at = self._session.wake_at(), self._reporter.due_at
+        if (at := self._worker.wake_at()) is not None and (earliest is None or at < earliest):
+            earliest = at
+        is_report_next = report_at is not None and (earliest is None or report_at < earliest)
+        if is_report_next and self._session.is_open:
+            earliest = report_at
+        return earliest
 
     def step(self, now: float, input: AgentInput) -> list[Effect]:
         """Process one input; return what to send, run and save."""
@@ -209,8 +210,8 @@ class Agent:
             return self._session.send_heartbeat(now)
         effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
         if message.networks or message.full:
-            is_sent = message.traffic is not None
-            effects.append(NetworksChanged(message.networks, message.full, is_sent))
+            leader_sends_networks = message.traffic is not None
+            effects.append(NetworksChanged(message.networks, message.full, leader_sends_networks))
         return effects + self._worker.assign(now, message)
 
     def _describe(self, now: float, description: NodeDescription) -> list[Effect]:

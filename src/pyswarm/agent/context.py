@@ -2,7 +2,7 @@
 
 The swarm sets these variables in the environment of each task:
 
-======================== ==========================================================================
+========================= ==========================================================================
 ``PYSWARM_TASK_ID``       the task's id
 ``PYSWARM_TASK_NAME``     ``service.slot.id``
 ``PYSWARM_TASK_SLOT``     the slot from 1, of a job from 0; 0 for a global service
@@ -11,14 +11,14 @@ The swarm sets these variables in the environment of each task:
 ``PYSWARM_NODE_ID``       the node's id
 ``PYSWARM_NODE_HOSTNAME`` the node's host name
 ``PYSWARM_TASK_ADDR``     the task's first address on its service's networks, without prefix length
-``PYSWARM_TASK_ADDRS``    all its addresses, with commas between
-``PYSWARM_TASK_PORTS``    published ports as ``published:target/protocol@mode``, with commas between
+``PYSWARM_TASK_ADDRS``    all its addresses, separated by commas
+``PYSWARM_TASK_PORTS``    published ports as ``published:target/protocol@mode``, separated by commas
 ``PYSWARM_PORT_80_TCP``   the published port of target port 80/tcp; one variable for each port
                           (replaced by a free port where ``TaskContext.host_env`` names one)
 ``DOCKER_RESOURCE_GPU``   the task's units of the generic resource ``gpu``: names or a number;
                           for a share, the name of its unit
 ``PYSWARM_SHARE_GPU``     the task's share of that unit, such as ``0.25``; not set for whole units
-======================== ==========================================================================
+========================= ==========================================================================
 
 A variable of the same name in the service's spec takes precedence.
 """
@@ -45,9 +45,8 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
         "PYSWARM_NODE_HOSTNAME": hostname,
     }
     for resource in task.assigned_generic:
-        env[f"DOCKER_RESOURCE_{resource.kind}".upper()] = ",".join(resource.names) or str(
-            resource.count
-        )
+        units = ",".join(resource.names) or str(resource.count)
+        env[f"DOCKER_RESOURCE_{resource.kind}".upper()] = units
         if resource.thousandths:
             env[f"PYSWARM_SHARE_{resource.kind}".upper()] = show_amount(resource.thousandths)
     addresses = [address for network in task.networks for address in network.addresses]
@@ -83,7 +82,7 @@ def own_addresses(task: Task) -> list[str]:
 
 
 def parse_environment(entries: Iterable[str]) -> dict[str, str]:
-    """Parse ``K=V`` entries. One without ``=`` is ignored; of duplicates the last counts."""
+    """Parse ``K=V`` entries. One without ``=`` is ignored; among duplicates, the last one wins."""
     return {
         name: value
         for name, sign, value in (entry.partition("=") for entry in entries)

@@ -1,8 +1,7 @@
 """The inputs and effects of an agent.
 
 Inputs come from the leader, the executor, the node itself and the clock. Effects go to a manager,
-the executor and the local task database. An effect may be repeated; its receiver treats the
-repetition as done.
+the executor and the local task database. An effect may be repeated; its receiver is idempotent.
 """
 
 from __future__ import annotations
@@ -119,7 +118,7 @@ class DescriptionChanged:
 @attrs.frozen
 class Stop:
     """The node stops: every task must stop within its grace period, unless ``keep_tasks`` leaves
-    them to the next node."""
+    them running for the node's next run."""
 
     keep_tasks: bool = False
 
@@ -193,7 +192,7 @@ class SaveTask(Effect):
 @attrs.frozen
 class TrafficChanged(Effect):
     """The leader sent the routing state that this node needs to forward connections to published
-    ports."""
+    ports. ``news`` holds the full state or an update."""
 
     news: Traffic
 
@@ -201,8 +200,8 @@ class TrafficChanged(Effect):
 @attrs.frozen
 class NetworksChanged(Effect):
     """The leader sent the state of the networks of this node's tasks: all networks if ``full`` is
-    set, and otherwise those that changed. ``is_told`` is False if the leader's version sends no
-    networks."""
+    set, and otherwise those that changed. ``news`` has one update for each network. ``is_told`` is
+    False if the leader's version sends no networks."""
 
     news: tuple[NetworkNews, ...] = ()
     full: bool = False

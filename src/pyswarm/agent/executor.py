@@ -105,7 +105,7 @@ class TaskContext:
     """One task, as an executor sees it.
 
     ``env`` is final: the swarm's variables (see :mod:`pyswarm.agent.context`), overridden by the
-    service's. Defaults from the image rank below both. ``files`` maps absolute paths to the
+    service's. Both take precedence over the image's defaults. ``files`` maps absolute paths to the
     contents of secrets and configs.
     """
 
@@ -140,8 +140,8 @@ class TaskContext:
     """The task's networks that each node provides itself, such as bridges, except ``host``."""
 
     def on_host(self) -> TaskContext:
-        """Return the same task for an executor without networks: its environment names an address
-        and ports that no other task of this host uses."""
+        """Return this context for an executor without networks. Its environment has an address and
+        ports that no other task of this host uses."""
         env = {**self.env, **self.host_env, **self.names_env()}
         return attrs.evolve(self, env=env, host_env={}, names_env=dict)
 
@@ -192,7 +192,7 @@ class TaskContext:
 @exported_by("pyswarm.executors")
 @attrs.frozen
 class Started:
-    """A running task as the node refers to it: an opaque id, its main process, its host ports."""
+    """The result of starting a task: an opaque id, its main process, and its host ports."""
 
     container_id: str = ""
     pid: int = 0

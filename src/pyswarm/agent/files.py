@@ -41,13 +41,14 @@ class Dependencies:
             self._by_key[dependency.kind, dependency.id] = dependency
 
     def find(self, kind: str, id: str, task_id: str) -> Dependency:
-        """Return the secret or config for a task. A secret driver may make one for each task."""
-        own = self._by_key.get((kind, f"{id}.{task_id}")) or self._by_key.get((kind, id))
-        if own is None:
+        """Return the secret or config for a task. A secret driver may provide a separate one for
+        each task."""
+        dependency = self._by_key.get((kind, f"{id}.{task_id}")) or self._by_key.get((kind, id))
+        if dependency is None:
             raise TaskRejected(f"{kind} {id} not found")
-        if own.error:
-            raise TaskRejected(own.error)
-        return own
+        if dependency.error:
+            raise TaskRejected(dependency.error)
+        return dependency
 
     def keys(self) -> tuple[tuple[str, str], ...]:
         return tuple(self._by_key)

@@ -169,5 +169,5 @@ class Health:
         return self.state
 
     def _pause(self, now: float) -> float:
-        early = self.state is HealthState.STARTING and now < self._start_until
-        return self._start_interval if early else self._interval
+        is_in_start_period = self.state is HealthState.STARTING and now < self._start_until
+        return self._start_interval if is_in_start_period else self._interval

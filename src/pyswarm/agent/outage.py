@@ -21,7 +21,15 @@ LOST = "connection lost"
 class Outage:
     """Measures the time without a session, and decides when to warn."""
 
-    __slots__ = ("_asked", "_last", "_problems", "_since", "_warn_at", "_warned", "warning")
+    __slots__ = (
+        "_asked",
+        "_last_failed_addr",
+        "_problems",
+        "_since",
+        "_warn_at",
+        "_warning_count",
+        "warning",
+    )
 
     def __init__(self) -> None:
         self.warning: SessionMissing | None = None  # the last warning, while there is no session
@@ -31,10 +39,10 @@ class Outage:
         """Forget the outage: there is a session, or none is wanted any more."""
         self.warning = None
         self._since: float | None = None
-        self._warn_at, self._warned = 0.0, 0
+        self._warn_at, self._warning_count = 0.0, 0
         self._asked: dict[str, None] = {}
         self._problems: dict[str, tuple[str, bool]] = {}
-        self._last = ""
+        self._last_failed_addr = ""
 
     def on_requested(self, now: float, addr: str) -> None:
         """Note a request for a session to the manager at ``addr``."""
@@ -50,15 +58,17 @@ class Outage:
             return
         if reason or addr not in self._problems:
             self._problems[addr] = (reason or LOST, untrusted)
-        self._last = addr
+        self._last_failed_addr = addr
 
     def warning_due(self, now: float) -> SessionMissing | None:
         """Return the warning to give now; None if there is none."""
-        if self._since is None or now < self._warn_at or not self._last:
+        if self._since is None or now < self._warn_at or not self._last_failed_addr:
             return None
-        self._warned += 1
-        self._warn_at = now + backoff(WARN_AFTER_SECONDS, PAUSE_MAX_SECONDS, self._warned)
-        distrust = [problem for problem in self._problems.values() if problem[1]]
-        reason, untrusted = distrust[-1] if distrust else self._problems[self._last]
+        self._warning_count += 1
+        self._warn_at = now + backoff(WARN_AFTER_SECONDS, PAUSE_MAX_SECONDS, self._warning_count)
+        trust_errors = [problem for problem in self._problems.values() if problem[1]]
+        reason, untrusted = (
+            trust_errors[-1] if trust_errors else self._problems[self._last_failed_addr]
+        )
         self.warning = SessionMissing(now - self._since, tuple(self._asked), reason, untrusted)
         return self.warning

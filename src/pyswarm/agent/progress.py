@@ -130,7 +130,7 @@ def with_progress(status: TaskStatus, message: str) -> TaskStatus:
 
 
 def with_temporary_error(status: TaskStatus, error: SwarmError) -> TaskStatus:
-    """Return the status of a task whose step did not work yet; the next step clears the reason."""
+    """Return the status of a task whose step failed temporarily; the next step clears the error."""
     return replace(status, err=format_error(error))
 
 
@@ -141,10 +141,10 @@ def after_stop(status: TaskStatus, step: TaskStep, result: Started | Exited | No
 
 
 def after_failure(status: TaskStatus, err: str, exit_code: int = 0, note: str = "") -> TaskStatus:
-    """Return the status of a task whose step failed permanently; ``exit_code`` is as from a
-    shell."""
+    """Return the status of a task whose step failed permanently; ``exit_code`` follows shell
+    conventions."""
     state = TaskState.REJECTED if status.state < TaskState.STARTING else TaskState.FAILED
-    is_preparing = status.state is TaskState.PREPARING  # whose message may have its progress
+    is_preparing = status.state is TaskState.PREPARING  # then the message may include progress
     message = STEPS[TaskState.ACCEPTED].message if is_preparing else with_note(status.message, note)
     code = exit_code or status.exit_code
     return replace(status, state=state, message=message, err=err, exit_code=code)

@@ -38,7 +38,7 @@ class Remotes:
             self._weights.setdefault(manager.addr, 0.0)
 
     def replace(self, managers: Iterable[ManagerAddress]) -> None:
-        """Replace the list by the one that the swarm sent."""
+        """Replace the list with the one that the swarm sent."""
         self._managers = {manager.addr: manager for manager in managers}
         self._weights = {addr: self._weights.get(addr, 0.0) for addr in self._managers}
 

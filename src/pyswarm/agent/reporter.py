@@ -5,8 +5,8 @@ for the next one. An unanswered report is sent again unchanged, so that a late a
 copy is still valid. A new session reports every status again.
 
 A task that is being prepared or started reports that only if it takes a while. Usually the next
-status comes first, and the managers have one commit less to store. The job of a ``run`` or ``call``
-often ends at once, so its running state is treated in the same way.
+status comes first, and the managers have one commit less to store. The job behind a ``run`` or
+``call`` often ends at once, so its running state is treated in the same way.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ REPORT_TASKS_MAX = 1024  # the maximum statuses in one report, as in Swarm; abou
 RESEND_SECONDS = 5.0  # seconds to wait for the answer to a report, as in Swarm
 TRANSIENT_STATES = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING)
 """Transient states, from which a task advances by itself."""
-# How long a transient state waits for the next; Swarm delays all statuses by this.
+# How long the report of a transient state is delayed. Swarm delays all statuses by this much.
 TRANSIENT_DELAY_SECONDS = 0.1
 
 
@@ -41,9 +41,9 @@ class Reporter:
         """The time at which a report must next be sent or resent."""
 
     def add(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None:
-        """Report a new status, unless it is lower than the last one. A status of None means that
-        the task is no longer assigned to this node, so that nothing more is reported. ``is_brief``
-        marks a status as transient whatever its state."""
+        """Report a new status, unless its state is earlier than the last one reported. A status of
+        None means that the task is no longer assigned to this node, so that nothing more is
+        reported. ``is_brief`` marks a status as transient whatever its state."""
         if status is None:
             self._latest.pop(task_id, None)
             self._waiting.pop(task_id, None)

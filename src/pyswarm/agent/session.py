@@ -13,7 +13,7 @@ every manager it knows within those six periods, even if all the others are dead
 
 An open session depends on heartbeats: the first is sent at once, then one in each period. It ends
 when a heartbeat or the first set of assignments stays unanswered, or when assignments are missing,
-because only a new session brings the full set again. Tasks run on without a session.
+because only a new session brings the full set again. Tasks keep running without a session.
 """
 
 from __future__ import annotations
@@ -88,14 +88,14 @@ class AgentSession:
         self._requested: dict[str, None] = {}
         # The leader had an outdated description, which was sent again.
         self._has_resent_description = False
-        self._leader_known = ""
+        self._known_leader_addr = ""
         self._deadline: float | None = None
         self._heartbeat_at: float | None = None
         self._answer_deadline: float | None = None
-        self._assigned: int | None = None
-        self._parts: list[Assignments] = []  # of the assignments that are still incomplete
-        self._behind = False
-        self._changes = 0
+        self._assigned: int | None = None  # the sequence number of the last assignments received
+        self._parts: list[Assignments] = []  # the received parts of incomplete assignments
+        self._was_behind = False
+        self._changes = 0  # the number of the last `SessionChanged` received
 
     # -- state for others to read
 
@@ -110,19 +110,19 @@ class AgentSession:
         return manager.addr in self._requested
 
     def wake_at(self) -> float | None:
-        first = self._deadline
+        earliest = self._deadline
         for at in (self._heartbeat_at, self._answer_deadline):
-            if at is not None and (first is None or at < first):
-                first = at
-        return first
+            if at is not None and (earliest is None or at < earliest):
+                earliest = at
+        return earliest
 
     # -- events
 
     def on_managers_known(self, now: float, message: ManagersKnown) -> list[Effect]:
         """Add managers. If there is a new leader, request a session from it at once."""
         self.remotes.add(message.managers)
-        changed = message.leader_addr not in ("", self._leader_known)
-        self._leader_known = message.leader_addr
+        changed = message.leader_addr not in ("", self._known_leader_addr)
+        self._known_leader_addr = message.leader_addr
         with_leader = self.manager is not None and self.manager.addr == message.leader_addr
         if changed and not (self.phase is Phase.OPEN and with_leader):
             return self._begin_round(now, message.leader_addr)
@@ -166,17 +166,17 @@ class AgentSession:
         was_missed = self.outage.warning is not None
         self.outage.reset()
         self._period = max(PERIOD_MIN_SECONDS, message.period)
-        self._failed_rounds, self._behind = 0, False
+        self._failed_rounds, self._was_behind = 0, False
         self._assigned, self._changes, self._parts = None, 0, []
         self._requested = {}
         self._deadline = now + ANSWER_SECONDS
         effects: list[Effect] = [SessionFound(manager.addr)] if was_missed else []
         # An older request may have opened the session, even one from before this node's upgrade.
-        # The description is repeated only once, so as not to flood a leader that always has
-        # another.
+        # The description is resent only once, so as not to flood a leader that always reports a
+        # different one.
         reported = message.node.description
-        is_known = reported is None or reported == introduced(self.description)
-        self._has_resent_description = not (is_known or self._has_resent_description)
+        is_current = reported is None or reported == introduced(self.description)
+        self._has_resent_description = not (is_current or self._has_resent_description)
         if self._has_resent_description:
             return effects + self.reopen(now, "the leader has another description of this node")
         return effects + self.send_heartbeat(now)
@@ -184,7 +184,8 @@ class AgentSession:
     def on_refused(
         self, now: float, message: SessionRefused, manager: ManagerAddress
     ) -> list[Effect]:
-        """Handle a refusal or the end of the session: ask the leader if named, or the next."""
+        """Handle a refusal or the end of the session: ask the leader if the refusal names it, and
+        otherwise the next manager."""
         if self.phase is Phase.IDLE or (self.is_open and message.session_id != self.id):
             return []
         if self.is_open:
@@ -207,9 +208,9 @@ class AgentSession:
         # The answer may overtake the messages it counts: only being behind twice means a loss.
         behind = self._assigned is not None and message.sequence > self._assigned
         behind = behind or message.changes > self._changes
-        if behind and self._behind:
+        if behind and self._was_behind:
             return self.reopen(now, "assignments or changes were lost")
-        self._behind = behind
+        self._was_behind = behind
         return []
 
     def changed(self, message: SessionChanged) -> None:
@@ -236,9 +237,10 @@ class AgentSession:
         return self._assigned is None or message.sequence > self._assigned + 1
 
     def on_assignments(self, message: Assignments) -> Assignments | None:
-        """Take accepted assignments; return them once they are complete, None after a part."""
+        """Record accepted assignments. Return them once they are complete, or None while parts are
+        missing."""
         self._assigned = message.sequence
-        self._behind = False
+        self._was_behind = False
         self._deadline = None
         self._parts.append(message)
         if message.more:
@@ -299,14 +301,14 @@ class AgentSession:
         if self.manager is not None:
             self.remotes.observe(self.manager.addr, BAD)
         self.reason = reason
-        following = None if self.is_open else self.remotes.choose(self._rng, self._tried)
-        return self._wait(now) if following is None else self._request_session(now, following)
+        next_manager = None if self.is_open else self.remotes.choose(self._rng, self._tried)
+        return self._wait(now) if next_manager is None else self._request_session(now, next_manager)
 
     def _wait(self, now: float) -> list[Effect]:
-        longest = backoff(BACKOFF_FIRST_SECONDS, BACKOFF_MAX_SECONDS, self._failed_rounds)
+        max_delay = backoff(BACKOFF_FIRST_SECONDS, BACKOFF_MAX_SECONDS, self._failed_rounds)
         self._failed_rounds += 1
         self.phase, self.manager = Phase.WAITING, None
-        self._deadline = now + self._rng.random() * min(longest, self._period)
+        self._deadline = now + self._rng.random() * min(max_delay, self._period)
         self._heartbeat_at = self._answer_deadline = None
         return []
 

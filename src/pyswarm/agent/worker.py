@@ -104,19 +104,19 @@ class Worker:
             local.retry_at = 0.0
             report(id, local.status)
         self._stopping = False
-        self._unfinished = 0
-        self._sessions = 0
+        self._unfinished = 0  # the operations that must end before a stop is complete
+        self._sessions = 0  # the number of full assignments received; each session sends one
 
     # -- state for others to read
 
     def statuses(self) -> list[tuple[str, TaskStatus]]:
         """Return the assigned tasks, as (id, status)."""
-        return [(id, w.status) for id, w in self._tasks.items() if not w.removing]
+        return [(id, local.status) for id, local in self._tasks.items() if not local.removing]
 
     def states_of(self, service_id: str) -> Iterator[TaskState]:
         """Yield the states of a service's assigned tasks, newest first."""
-        works = self._by_service.get(service_id, {})
-        return (local.status.state for local in reversed(works.values()) if not local.removing)
+        tasks = self._by_service.get(service_id, {})
+        return (local.status.state for local in reversed(tasks.values()) if not local.removing)
 
     def task(self, task_id: str) -> Task | None:
         local = self._tasks.get(task_id)
@@ -210,7 +210,8 @@ class Worker:
             self._report(task_id, local.status)
 
     def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
-        """Report the ports at which a running task listens, beside those that it publishes."""
+        """Report the ports at which a running task listens, in addition to those that it
+        publishes."""
         out: list[Effect] = []
         local = self._tasks.get(task_id)
         if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
@@ -229,12 +230,16 @@ class Worker:
         self._stopping = True
         for local in self._tasks.values():
             local.retry_at = None
-            live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
-            leaving = local.operation in (Operation.SHUTDOWN, Operation.TERMINATE, Operation.REMOVE)
-            if not leaving and keep_tasks:
-                local.operation = None  # the next node repeats the operation
-            elif not leaving and (live or local.operation is not None):
-                if live and local.task.spec.attachment is None:
+            is_live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
+            is_stopping = local.operation in (
+                Operation.SHUTDOWN,
+                Operation.TERMINATE,
+                Operation.REMOVE,
+            )
+            if not is_stopping and keep_tasks:
+                local.operation = None  # the node's next run repeats the operation
+            elif not is_stopping and (is_live or local.operation is not None):
+                if is_live and local.task.spec.attachment is None:
                     local.status = mark_interrupted(local.status)
                     out.append(SaveTask(local.task.id, local.task, local.status))
                 self._perform(local, Operation.SHUTDOWN, out)
@@ -279,10 +284,10 @@ class Worker:
             elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(local):
                 local.status = after_step(local.status, step)
             else:
-                again = (
-                    local.unprepared and not local.prepared and step.operation is Operation.START
-                )
-                self._request(now, local, Operation.PREPARE if again else step.operation, out)
+                operation = step.operation
+                if operation is Operation.START and local.unprepared and not local.prepared:
+                    operation = Operation.PREPARE
+                self._request(now, local, operation, out)
                 break
         self._save_and_report(local, before, out)
 

@@ -4,14 +4,14 @@ Times are monotonic seconds. Nothing here needs to survive the leader: the store
 nodes and tasks, and agents report again whatever was not recorded. The next leader opens new
 sessions.
 
-**Heartbeats.** An agent sends one in each ``period`` (5 s, ± 10 %). After three periods without
-one, its node is down. A new leader first waits twice as long for every node. Only time in which the
-leader could receive messages counts. If its process was busy or suspended, messages may still be
-unread when a deadline passes (and the agents on the same machine were paused too), so deadlines are
-extended by the time lost.
+**Heartbeats.** An agent sends a heartbeat in each ``period`` (5 s, ± 10 %). After three periods
+without one, its node is down. A new leader first waits twice as long for every node. Only time in
+which the leader could receive messages counts. If its process was busy or suspended, messages may
+still be unread when a deadline passes (and the agents on the same machine were paused too), so
+deadlines are extended by the time lost.
 
-**Registration** is limited: after a session, a node may open three more within eight seconds, so
-that a broken agent cannot fill the log.
+**Registration** is rate-limited: after opening a session, a node may open three more within eight
+seconds, so that a broken agent cannot fill the log.
 """
 
 from __future__ import annotations
@@ -119,8 +119,8 @@ class Dispatcher:
             self._attempts[node_id] = attempts = _Attempts(now, -1)
         attempts.count += 1
         if attempts.count > RATE_COUNT:
-            text = f"node {node_id} exceeded rate limit count of registrations"
-            self._refuse(node_id, addr, "unavailable", text)
+            message = f"node {node_id} exceeded rate limit count of registrations"
+            self._refuse(node_id, addr, "unavailable", message)
             return False
         attempts.since = now
         # Otherwise the old deadline could pass before the registration is committed, and the node
@@ -146,16 +146,16 @@ class Dispatcher:
             self._reports.pop(node.id, None)
         self._sessions[node.id] = session
         self._set_deadline(node.id, session.deadline)
-        known, networks = tuple(managers), self._networks_of(view, node)
+        known_managers, networks = tuple(managers), self._networks_of(view, node)
         trust = self._current_trust(view)
-        opened = SessionOpened(session.id, period, node, known, trust, networks, FORMAT)
+        opened = SessionOpened(session.id, period, node, known_managers, trust, networks, FORMAT)
         self._send(session, opened)
-        messages = (
+        network_state = (
             (self._traffic.full(), self._networks.full(node, view))
             if session.format >= TRAFFIC_FORMAT
             else (None, ())
         )
-        session.queue(session.full(view.tasks_of_node(node.id), view, *messages))
+        session.queue(session.full(view.tasks_of_node(node.id), view, *network_state))
         self._send_assignments(session)
 
     def heartbeat(
@@ -204,7 +204,7 @@ class Dispatcher:
     ) -> Iterator[tuple[str, int, Statuses]]:
         """Take reports with about ``most`` statuses, as (node id, sequence, statuses).
 
-        A report is cut where the statuses reach ``bytes_max``. Its first part has the sequence
+        A report is split where the statuses reach ``bytes_max``. Its first part has the sequence
         number 0, which confirms nothing; the rest stays for the next call.
         """
         taken = size = 0
@@ -238,20 +238,20 @@ class Dispatcher:
     ) -> None:
         """Send changes to the nodes that they concern; published ports concern all nodes."""
         touched: dict[str, Session] = {}
-        known = tuple(managers)
+        known_managers = tuple(managers)
         for change in changes:
             if change.kind == "request":
                 continue  # most commits have one, and it concerns no node
             if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
                 self._trust = trust
-                self.managers_changed(view, known)
+                self.managers_changed(view, known_managers)
             elif change.kind == "task":
                 self._task_changed(change, touched)
             elif change.kind == "node":
-                self._node_changed(change, view, known, now)
+                self._node_changed(change, view, known_managers, now)
             elif change.kind == "network" and (change.new or change.old).is_node_local:
                 self._local_networks = _node_local(view)
-                self.managers_changed(view, known)
+                self.managers_changed(view, known_managers)
             self._traffic.note(change, view)
             self._networks.note(change, view)
         networks = self._networks.take_updates(view)
@@ -274,11 +274,11 @@ class Dispatcher:
 
     def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
         """Send all agents the managers, the roots that they may trust, and their networks."""
-        known = tuple(managers)
+        known_managers = tuple(managers)
         for session in self._sessions.values():
             node = view.node(session.node_id)
             if node is not None:
-                self._notify(session, node, view, known)
+                self._notify(session, node, view, known_managers)
 
     def set_period(self, period: float) -> None:
         """Change the heartbeat period; agents learn it with their next answer."""
@@ -431,7 +431,8 @@ def _down_message(node: Node) -> str:
 
 
 def _concerns_agent(old: Node | None, new: Node) -> bool:
-    """Return whether to tell an agent of its node's change, which it may have reported itself."""
+    """Return whether to notify an agent of a change to its node. Changes that the agent reported
+    itself do not count."""
     return (
         old is None
         or old.spec != new.spec

@@ -35,7 +35,7 @@ Key = tuple[str, str]  # (kind, id) of an object that changed on a network
 
 LOCAL_PORTS = range(10_000, 30_000, 2)
 """UDP ports of nodes at loopback addresses. Several nodes share such a host, so each needs its own
-port, and the next one for encrypted networks."""
+port. The following port is used for encrypted networks."""
 
 Place = tuple[str, int]  # a host and a UDP port
 
@@ -102,7 +102,8 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
 
 
 def task_host_names(task: Task, node: Node | None) -> list[str]:
-    """Return a task's host name, and the short id of its container, which is the default one."""
+    """Return a task's host name, and the short id of its container, which is the default host
+    name."""
     names = [task.container_id[:SHORT_ID_DIGITS]] * (len(task.container_id) == CONTAINER_ID_DIGITS)
     hostname = task.spec.container.hostname if task.spec.container is not None else ""
     if "{{" in hostname and node is not None and node.description is not None:
@@ -162,13 +163,16 @@ class NetworkTable:
         """Apply one change of a commit; ``view`` is the store after the commit."""
         old, new = change.old, change.new
         if change.kind == "task":
-            both = (old.networks if old else ()) + (new.networks if new else ())
-            for id in dict.fromkeys([attachment.network_id for attachment in both]) if both else ():
+            attachments = (old.networks if old else ()) + (new.networks if new else ())
+            if not attachments:
+                return
+            for id in dict.fromkeys([attachment.network_id for attachment in attachments]):
                 if id in self._nodes and task_on(id, old, view) != task_on(id, new, view):
                     self._note(id, "task", change.id)
         elif change.kind == "service":
-            both = (old.spec.task.networks if old else ()) + (new.spec.task.networks if new else ())
-            for id in dict.fromkeys([config.target for config in both]) if both else ():
+            before = old.spec.task.networks if old else ()
+            after = new.spec.task.networks if new else ()
+            for id in dict.fromkeys([config.target for config in before + after]):
                 if id in self._nodes and service_on(id, old) != service_on(id, new):
                     self._note(id, "service", change.id)
         elif change.kind == "node":
@@ -186,19 +190,19 @@ class NetworkTable:
             return {}
         changed, self._changed = self._changed, {}
         moved, self._moved = self._moved, {}
-        found: dict[str, list[NetworkNews]] = {}
+        by_node: dict[str, list[NetworkNews]] = {}
         for node_id, networks in moved.items():
             for id in networks:
                 is_member = node_id in self._nodes.get(id, {})
                 update = self.full_state(id, view) if is_member else NetworkNews(id, is_gone=True)
-                found.setdefault(node_id, []).append(update)
+                by_node.setdefault(node_id, []).append(update)
         for id, keys in changed.items():
             difference: NetworkNews | None = None
             for node_id in self._nodes.get(id, {}):
                 if id not in moved.get(node_id, {}):
                     difference = difference or self._difference(id, keys, view)
-                    found.setdefault(node_id, []).append(difference)
-        return {node_id: tuple(updates) for node_id, updates in found.items()}
+                    by_node.setdefault(node_id, []).append(difference)
+        return {node_id: tuple(updates) for node_id, updates in by_node.items()}
 
     def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
         """Return the full network state for a node's new session."""
@@ -278,10 +282,8 @@ class NetworkTable:
 
 def _has_moved(old: Node, new: Node, view: Reader) -> bool:
     """Return whether the tasks of a node are now reached elsewhere."""
-    is_same = tunnel_endpoint(old, view) == tunnel_endpoint(new, view) and traffic_addr(
-        old
-    ) == traffic_addr(new)
-    return not is_same
+    has_new_tunnel = tunnel_endpoint(old, view) != tunnel_endpoint(new, view)
+    return has_new_tunnel or traffic_addr(old) != traffic_addr(new)
 
 
 def _networks(node: Node | None) -> list[str]:

@@ -96,9 +96,10 @@ class Session:
         self.sequence: int = 0
         self.sent: int = 0  # the sequence number of the last assignments that were sent
         self._unsent: deque[Assignments] = deque()
-        self._unconfirmed = False  # whether the agent must confirm those before more are sent
+        self._unconfirmed = False  # whether the last part still awaits confirmation
         self.changes: int = 0
-        """The number of changes of its own object, or of the list of managers, sent to the node."""
+        """The number of ``SessionChanged`` messages sent to the node, for changes to its own object
+        or to the list of managers."""
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""
         self._ref_counts: dict[DependencyKey, int] = {}
@@ -127,7 +128,7 @@ class Session:
         return self._message(reader, traffic, networks, full=True)
 
     def changed(self, old: Task | None, new: Task) -> None:
-        """Note that a task was written; ``old`` is its version before, on this node."""
+        """Note that a task was written; ``old`` is its previous version on this node."""
         if new.id in self._tasks and old is not None and is_stable(old, new):
             if old.state <= TaskState.RUNNING < new.state:
                 self._release(new.id)
@@ -184,9 +185,9 @@ class Session:
             self._release(task.id)
             self._tasks[task.id] = ()
         elif task.id not in self._tasks:
-            held = tuple(dependencies_of(task))
-            self._tasks[task.id] = held
-            for key in held:
+            dependencies = tuple(dependencies_of(task))
+            self._tasks[task.id] = dependencies
+            for key in dependencies:
                 self._add_reference(key)
 
     def _add_reference(self, key: DependencyKey) -> None:

@@ -1,9 +1,9 @@
 """The routing state that every node needs to forward connections to published ports.
 
 All of it is derived from the store. A *frontend* is a service with ingress ports, a *backend* a
-task of such a service that accepts connections. :class:`TrafficTable` has all of them for new
-nodes, and collects the changes of each commit for the others. A change that concerns no published
-service costs one check, whatever the size of the swarm.
+task of such a service that accepts connections. :class:`TrafficTable` keeps the full state for new
+sessions, and collects the changes of each commit for the existing ones. A change that concerns no
+published service costs one check, whatever the size of the swarm.
 """
 
 from __future__ import annotations
