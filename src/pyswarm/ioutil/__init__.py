@@ -1,5 +1,5 @@
-"""Internal: the base of all I/O: clocks, waiting tasks, plain exceptions, and trio inside
-asyncio."""
+"""Internal: helpers for all I/O code: clocks, calls between event loops, exception groups, sockets,
+HTTP and TLS."""
 
 from __future__ import annotations
 

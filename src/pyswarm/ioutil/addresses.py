@@ -50,7 +50,7 @@ class HostPort:
 
     @property
     def is_any(self) -> bool:
-        """Whether the address stands for all addresses of the system."""
+        """Whether this is the wildcard address, which covers all addresses of the system."""
         return ipaddress.ip_address(self.host).is_unspecified
 
 
@@ -123,7 +123,8 @@ def advertise_address(text: str | None, listen: HostPort, preferred: str | None 
 
 
 def is_local_address(text: str) -> bool:
-    """Return whether this system itself has the address ``host:port``, not a NAT before it."""
+    """Return whether this system itself has the address ``host:port``, as opposed to a NAT in front
+    of it."""
     return _can_listen_at(split(text).host)
 
 
@@ -185,7 +186,8 @@ def _only_address(candidates: list[tuple[str, str]]) -> str:
 
 
 def _resolve(host: str, error_message: str) -> str:
-    """Return an IP address, or the address of the interface of this name."""
+    """Return ``host`` if it is an IP address, and otherwise the address of the interface with that
+    name."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -220,7 +222,7 @@ def system_addresses(version: int = 4) -> list[tuple[str, str]]:
     """Return (interface, address of IP ``version``) for each address of this system, in order of
     preference.
 
-    As in Docker, hardware devices come before software devices (above all bridges to containers),
+    As in Docker, hardware devices come before software devices (mostly bridges to containers),
     which count only if no device has an address: a container's own interface is a software device.
     The bridges of container engines and the gateways of nodes come last: they lead to no other
     host.

@@ -37,7 +37,7 @@ class Call:
         self.context: contextvars.Context = contextvars.copy_context()
         self.value: Any = None
         self.error: BaseException | None = None
-        self.notify: Callable[[], object] = nothing  # tells the caller, from any thread
+        self.notify: Callable[[], object] = nothing  # notifies the caller, from any thread
         self.flush: Callable[[], object] = nothing  # then wakes the caller's loop, if it has one
         self.abort: Callable[[], object] = nothing  # cancels the coroutine, in its own loop
 

@@ -58,9 +58,9 @@ def capability_numbers(names: Sequence[str], field_name: str = "CapDrop") -> fro
 
 def capabilities_to_drop(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
     """Return the node's capabilities that the task must lose. Raises :class:`TaskRejected`."""
-    wanted, without = capability_numbers(add, "CapAdd"), capability_numbers(drop)
-    held = effective() if wanted or without else 0
-    missing = sorted(number for number in wanted if not held >> number & 1)
+    added, dropped = capability_numbers(add, "CapAdd"), capability_numbers(drop)
+    held = effective() if added or dropped else 0
+    missing = sorted(number for number in added if not held >> number & 1)
     if missing and "ALL" not in (name.upper().removeprefix("CAP_") for name in add):
         raise TaskRejected(f"this node does not have the capability {NAMES[missing[0]]} itself")
-    return tuple(sorted(number for number in without - wanted if held >> number & 1))
+    return tuple(sorted(number for number in dropped - added if held >> number & 1))

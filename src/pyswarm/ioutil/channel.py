@@ -2,9 +2,9 @@
 
 With trio's own streams, a write needs locks, checkpoints and task switches, which cost more than
 all other work for a small message. Here ``send`` is an ordinary function that encrypts and hands
-the bytes to the kernel at once. What the kernel does not take stays in ``pending`` until a task
-awaits ``drain``. TLS is Python's ``SSLObject`` between two memory buffers, so the context decides
-on certificates, versions and ciphers.
+the bytes to the kernel at once. Bytes that the kernel does not accept stay in ``pending`` until a
+task awaits ``drain``. TLS is Python's ``SSLObject`` between two memory buffers, so the context
+decides on certificates, versions and ciphers.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ class Channel:
         self.tls: ssl.SSLObject | None = None
         if context is not None:
             self.tls = context.wrap_bio(self.incoming, self.outgoing, server, server_hostname)
-        taken = stream.socket
+        trio_socket = stream.socket
         self.sock: socket.socket = fork.close_on_fork(
-            socket.fromfd(taken.fileno(), taken.family, taken.type)
+            socket.fromfd(trio_socket.fileno(), trio_socket.family, trio_socket.type)
         )
         self.sock.setblocking(False)
-        taken.close()
+        trio_socket.close()
 
     def __enter__(self) -> Channel:
         return self
@@ -119,9 +119,9 @@ class Channel:
             self.pending += data
             return
         try:
-            taken = self.tls.write(data)
-            while taken < len(data):  # one call takes at most one TLS record
-                taken += self.tls.write(memoryview(data)[taken:])
+            written = self.tls.write(data)
+            while written < len(data):  # one call takes at most one TLS record
+                written += self.tls.write(memoryview(data)[written:])
         except ssl.SSLError as failure:
             self.failure = failure
 
@@ -129,13 +129,13 @@ class Channel:
         """Send all that is queued; False if ``drain`` must send the rest or raise an error."""
         data = self.pending + self.outgoing.read()
         try:
-            taken = self.sock.send(data)
+            sent = self.sock.send(data)
         except BlockingIOError:
-            taken = 0
+            sent = 0
         except OSError as failure:
             self.failure = self.failure or failure
             return False
-        self.pending = data[taken:]
+        self.pending = data[sent:]
         return not self.pending and self.failure is None
 
     async def drain(self) -> None:
@@ -158,8 +158,8 @@ class Channel:
         return data
 
     async def pass_on(self, take: Callable[[bytes], None]) -> None:
-        """Call ``take`` with all that :meth:`receive` would return, until the stream ends. This
-        saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
+        """Call ``take`` with each chunk that :meth:`receive` would return, until the stream ends.
+        This saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
         if (
             self.tls is not None
             and self.incoming.pending
@@ -172,7 +172,7 @@ class Channel:
                 take(data)
 
     def receive_now(self) -> bytes:
-        """Return the bytes that have arrived, if any, without waiting; ``ended`` tells whether more
+        """Return the bytes that have arrived, if any, without waiting; ``ended`` shows whether more
         may come. Raises ``OSError``."""
         try:
             size = self.sock.recv_into(self.wire)
@@ -185,7 +185,7 @@ class Channel:
         return self._decrypt_records(self.tls)
 
     def give_up(self) -> None:
-        """End the stream here, so that the task that waits for it wakes."""
+        """Shut the stream down locally, which wakes the task that is waiting to receive."""
         self.ended = True
         with suppress(OSError):
             self.sock.shutdown(socket.SHUT_RDWR)
@@ -196,16 +196,17 @@ class Channel:
         parts: list[bytes] = []
         try:
             while incoming.pending:  # reading without data costs an exception
-                part = tls.read(RECORD_BYTES)  # a whole record, so that none stays in part
+                # A whole record, so that no partial one stays buffered.
+                part = tls.read(RECORD_BYTES)
                 if not part:
                     self.ended = True
                     break
                 parts.append(part)
         except ssl.SSLWantReadError:
-            pass  # a part of a record, or a message of TLS itself
+            pass  # a partial record, or a TLS control message
         except ssl.SSLZeroReturnError:
             self.ended = True
-        if self.outgoing.pending:  # TLS itself answers, as when keys change
+        if self.outgoing.pending:  # TLS has a reply of its own, as after a key update
             self.push()
         return b"".join(parts)
 

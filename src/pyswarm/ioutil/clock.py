@@ -1,6 +1,6 @@
 """The clocks that drivers read, and a monitor for a loop that wakes late.
 
-A node sleeps by trio's clock, so it must also tell the time by it. In a test that clock may be
+A node sleeps by trio's clock, so it must also read the time from it. In a test that clock may be
 trio's ``MockClock``, or the :class:`~.virtual_clock.VirtualClock` of a ``LocalSwarm``.
 """
 
@@ -43,7 +43,8 @@ def virtual_clock() -> VirtualClock | None:
 
 
 def loop_entropy(size: int) -> bytes:
-    """Return random bytes that repeat for a seed in virtual time. Never use them for keys."""
+    """Return random bytes, which are derived from the seed in virtual time. Never use them for
+    keys."""
     clock = virtual_clock()
     return system_entropy(size) if clock is None else clock.rng.bytes(size)
 

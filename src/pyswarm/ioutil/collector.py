@@ -8,7 +8,7 @@ and the next collection visits only newer ones. Rarely, and never while the node
 is thawed, collected in full and frozen again, since some cycles may have been frozen while they
 were in use.
 
-The collector belongs to the whole process, so an embedder has to ask for this (``tune_gc=True``).
+The collector belongs to the whole process, so an application has to opt in (``tune_gc=True``).
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ async def keep_frozen(
         gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(freeze)
     try:
-        thawed = trio.current_time()
+        thawed_at = trio.current_time()
         while True:
             gc.collect()
             await trio.sleep(every_s)
-            if trio.current_time() - thawed >= thaw_every_s and not leads():
-                thawed = trio.current_time()
+            if trio.current_time() - thawed_at >= thaw_every_s and not leads():
+                thawed_at = trio.current_time()
                 gc.unfreeze()
     finally:
         if is_raised:
@@ -68,12 +68,12 @@ async def keep_frozen(
 
 @contextmanager
 def gc_paused() -> Iterator[None]:
-    """Pause the collector while the block makes many objects: an answer of 30 MB is parsed in a
+    """Pause the collector while the block creates many objects: a response of 30 MB is parsed in a
     third of the time."""
-    was_on = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if was_on:
+        if was_enabled:
             gc.enable()

@@ -1,8 +1,8 @@
-"""An estimate of whether callers come one by one or at the same time.
+"""Estimates whether calls arrive one at a time or concurrently.
 
-Work for several callers together costs less for each: requests share a turn and a write to the
-disk, and answers that leave together wake a client's process once. But waiting for the others takes
-a round of the loop, which a single caller should not pay.
+Batching lowers the cost per caller: requests share a turn and a disk write, and responses that are
+sent together wake a client's process only once. But waiting for a batch takes an iteration of the
+event loop, which a single caller should not pay for.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ConcurrencyHint:
 
 
 class BurstHint:
-    """Tells messages that come one by one from those that come in bursts."""
+    """Distinguishes single messages from bursts."""
 
     __slots__ = ("_last_overlap_at", "_last_seen_at")
 

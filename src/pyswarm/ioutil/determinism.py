@@ -1,4 +1,4 @@
-"""Ends a test in virtual time when its code does something that a seed cannot repeat.
+"""Fails a test in virtual time when its code does something that is not reproducible from a seed.
 
 Raising an exception is not enough, because a controller or a task would record it and try again.
 Each error is therefore also reported to whoever runs the virtual clock.
@@ -62,7 +62,8 @@ class _ThisThread(threading.local):
 
 _thread = _ThisThread()
 _inherited: ContextVar[list[_Report]] = ContextVar("pyswarm virtual time")
-"""Reaches trio's worker threads. The list is emptied at the end, as contexts may outlive that."""
+"""Passes the report function to trio's worker threads. The list is emptied at the end of the block,
+because contexts may outlive it."""
 
 
 @contextmanager
@@ -155,10 +156,7 @@ def _describe_primitive(error: BaseException) -> str:
             name, source, location = None, "", ""
         else:
             path = frame.f_code.co_filename
-            name, source, location = (
-                None,
-                linecache.getline(path, line).strip(),
-                f" at {path}:{line}",
-            )
+            name, location = None, f" at {path}:{line}"
+            source = linecache.getline(path, line).strip()
     # Awaiting a future, such as that of asyncio.gather, leaves no frame of its own.
     return (name or (f"`{source}`" if source else "an awaited object")) + location

@@ -1,4 +1,4 @@
-"""Takes single exceptions out of exception groups, and ranks exceptions that coincide.
+"""Unwraps single exceptions from exception groups, and chooses among simultaneous exceptions.
 
 A nursery wraps even a single exception in a group. A caller of ``async with Cluster.init(...)``
 opened no nursery and expects the plain exception, which it can tell apart by its class.
@@ -55,8 +55,9 @@ def first_error() -> Iterator[None]:
 async def run_alongside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
     """Run ``work`` during this block. An error in either cancels the other.
 
-    If several things end the block at once, a request to exit comes first and a cancellation from
-    outside second. An error that comes with either is dropped, since nobody could catch it alone.
+    If several things end the block at once, a request to exit takes precedence, followed by a
+    cancellation from outside. An error that accompanies either is dropped, since nobody could catch
+    it alone.
     """
     try:
         with plain_errors():
@@ -110,7 +111,7 @@ def leaves(group: BaseExceptionGroup[Any]) -> Iterator[BaseException]:
 
 
 def cause_of(error: BaseException) -> BaseException:
-    """Return why a connection failed: the underlying exception, or the first if each address had
-    one."""
+    """Return why a connection failed: the underlying exception, or the first of them if several
+    addresses were tried."""
     cause = error.__cause__ or error
     return next(leaves(cause)) if isinstance(cause, BaseExceptionGroup) else cause

@@ -62,7 +62,8 @@ def adapt_trio() -> None:
 
 @cache
 def _give_entry_queues_a_native_lock() -> None:
-    """trio insists on one. It never waits while it holds that lock, so greenlets cannot block."""
+    """Satisfy trio's requirement of a native lock. trio never waits while it holds that lock, so
+    greenlets cannot block."""
     queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock
     initialize = queue.__init__
 

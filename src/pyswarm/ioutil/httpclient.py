@@ -1,9 +1,9 @@
-"""Sends one HTTP request on a connection, and returns its answer as a stream.
+"""Sends one HTTP request on a connection, and returns its response as a stream.
 
-Answers may last for days (an engine's events and logs), may begin before the request has ended
+Responses may last for days (an engine's events and logs), may begin before the request has ended
 (``docker load``), and may turn into a plain stream of bytes in both directions (``attach``,
-``exec``). Libraries that pool connections do not hand these over. The caller opens the connection,
-by a socket or TLS, and closes it.
+``exec``). Libraries that pool connections do not expose such streams. The caller opens the
+connection, with or without TLS, and closes it.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from pyswarm.errors import ResourceExhausted, Unavailable
 
 CHUNK_BYTES = 65536
 
-_BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
+_CONNECTION_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 @attrs.define(eq=False)
 class HttpReply:
-    """The head of an answer, and its body as it arrives."""
+    """The head of a response, and its body as it arrives."""
 
     status: int
     headers: Mapping[str, str]
-    """The headers by lower-case name; of several with one name, the last."""
+    """The headers by lower-case name; if a name is repeated, the last value."""
     _connection: h11.Connection = attrs.field(repr=False)
     _stream: trio.abc.Stream = attrs.field(repr=False)
     _peer: str = attrs.field(repr=False)
 
     async def receive(self) -> bytes:
-        """Return more of the body; b"" at its end. Raises ``Unavailable`` if it breaks off."""
+        """Return more of the body; b"" at its end. Raises ``Unavailable`` if it is truncated."""
         while True:
             event = await _next_event(self._connection, self._stream, self._peer)
             if isinstance(event, h11.Data):
@@ -55,17 +55,17 @@ class HttpReply:
         return b"".join(parts)
 
     def values(self) -> JsonValues:
-        """Return the JSON values of the body, with or without lines between them."""
+        """Return the JSON values of the body, with or without newlines between them."""
         return JsonValues(self)
 
     @property
     def is_complete(self) -> bool:
-        """Whether the whole answer was read, so that the connection can take another request."""
+        """Whether the whole response was read, so that the connection can take another request."""
         return self._connection.our_state is self._connection.their_state is h11.DONE
 
     @property
     def trailing_data(self) -> bytes:
-        """The data that arrived after the head of an answer with status 101."""
+        """The data that arrived after the head of a response with status 101."""
         return self._connection.trailing_data[0]
 
 
@@ -107,19 +107,20 @@ async def exchange(
     *,
     peer: str,
 ) -> HttpReply:
-    """Send a request and read the head of its answer. ``peer`` names the other side in errors. The
-    connection ends with the answer, unless ``headers`` ask for ``Connection: keep-alive``. A body
-    that comes in parts is sent as it comes.
+    """Send a request and read the head of its response. ``peer`` names the other side in errors.
+    The connection ends with the response, unless ``headers`` ask for ``Connection: keep-alive``. An
+    iterable body is streamed.
 
-    Raises ``Unavailable``, caused by the connection's error, if no answer comes or it is not HTTP.
+    Raises ``Unavailable``, caused by the connection's error, if no response arrives or it is not
+    HTTP.
     """
     connection = h11.Connection(h11.CLIENT)
-    sent = {"User-Agent": "pyswarm", "Connection": "close", **headers}
+    request_headers = {"User-Agent": "pyswarm", "Connection": "close", **headers}
     if not isinstance(body, bytes):
-        sent["Transfer-Encoding"] = "chunked"
+        request_headers["Transfer-Encoding"] = "chunked"
     elif body or method not in ("GET", "HEAD"):
-        sent["Content-Length"] = str(len(body))
-    request = h11.Request(method=method, target=target, headers=list(sent.items()))
+        request_headers["Content-Length"] = str(len(body))
+    request = h11.Request(method=method, target=target, headers=list(request_headers.items()))
     data = connection.send(request) or b""
     try:
         if isinstance(body, bytes):
@@ -129,15 +130,17 @@ async def exchange(
                 await stream.send_all(data + (connection.send(h11.Data(data=part)) or b""))
                 data = b""
         await stream.send_all(data + (connection.send(h11.EndOfMessage()) or b""))
-    except _BROKEN:
+    except _CONNECTION_ERRORS:
         pass  # the peer may have answered without reading the whole body
     while True:
         event = await _next_event(connection, stream, peer)
         if isinstance(event, h11.Response) or (
             isinstance(event, h11.InformationalResponse) and event.status_code == 101
         ):
-            named = {name.decode().lower(): text.decode("latin-1") for name, text in event.headers}
-            return HttpReply(event.status_code, named, connection, stream, peer)
+            response_headers = {
+                name.decode().lower(): text.decode("latin-1") for name, text in event.headers
+            }
+            return HttpReply(event.status_code, response_headers, connection, stream, peer)
         if isinstance(event, h11.ConnectionClosed):
             raise Unavailable(f"{peer} closed the connection without an answer")
 
@@ -146,7 +149,7 @@ async def _next_event(connection: h11.Connection, stream: trio.abc.Stream, peer:
     try:
         while (event := connection.next_event()) is h11.NEED_DATA:
             connection.receive_data(bytes(await stream.receive_some(CHUNK_BYTES)))
-    except _BROKEN as error:
+    except _CONNECTION_ERRORS as error:
         raise Unavailable(f"the connection to {peer} broke: {error.__cause__ or error}") from error
     except h11.RemoteProtocolError as error:
         raise Unavailable(f"the answer of {peer} is not HTTP, or is incomplete: {error}") from error

@@ -1,14 +1,14 @@
 """HTTP/1.1 for local clients: h11 reads and writes the protocol, trio moves the bytes.
 
-One task per connection. A connection is a stream of bytes (``Stream``: receive and send), so the
-framing is tested in memory. Requests of one connection are answered in order, each whole answer
-with one send. Everything that a client controls is bounded: head, body, time, and the number of
-connections. A client above a limit gets an error and is disconnected.
+Each connection has its own task. A connection is a stream of bytes (``Stream``: receive and send),
+so the framing is tested in memory. Requests of one connection are answered in order, and a complete
+response takes a single send. Everything that a client controls is bounded: head, body, time, and
+the number of connections. A client above a limit gets an error and is disconnected.
 
-A function ``respond(method, target, headers, body)`` returns the answer: a whole :class:`Response`,
-or a :class:`Streaming` whose items are written as they come, until the client goes away. A stream
-may also take the connection over (``Upgrade: tcp``): then a client that has finished sending still
-receives, and its input is fed to the stream.
+A function ``respond(method, target, headers, body)`` returns the response: a complete
+:class:`Response`, or a :class:`Streaming` whose items are written as they come, until the client
+disconnects. A stream may also take the connection over (``Upgrade: tcp``): then a client that has
+finished sending still receives, and its input is fed to the stream.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ HEAD_BYTES_MAX = 64 * 1024
 the largest header, a few kB."""
 
 BODY_BYTES_MAX = 4 * 1024 * 1024
-"""The size limit of one request's body: gRPC's, so Docker's for a spec; a secret has 683 kB at
-most."""
+"""The size limit of one request's body. It is gRPC's limit, and therefore Docker's limit for a
+spec. A secret takes at most 683 kB."""
 
 BODIES_BYTES_MAX = 64 * 1024 * 1024
 """The size limit of all bodies being read at a time, so that many slow clients cannot fill the
@@ -45,18 +45,18 @@ memory."""
 
 HEAD_TIMEOUT_S = 10.0  # from a request's first byte to the end of its head
 BODY_TIMEOUT_S = 60.0  # for the body
-SEND_TIMEOUT_S = 60.0  # for a client to take an answer, or one item of a stream
+SEND_TIMEOUT_S = 60.0  # for a client to read a response, or one item of a stream
 IDLE_TIMEOUT_S = 600.0  # the interval between two requests of a connection
 IDLE_SLACK_S = 1.0
 """How much sooner an idle connection may be closed: its deadline is not reset for every request."""
 
 LINGER_S = 1.0  # how long a refused client may continue sending; the data is discarded
 CONNECTIONS_MAX = 1024  # open connections; further ones wait to be accepted
-# the interval between checks that a client which has finished sending is still there
+# The interval between checks that a client which has finished sending is still connected.
 GONE_LOOK_S = 1.0
 CHUNK_BYTES = 64 * 1024
-HEADS_MAX = 256  # cached heads of whole answers, kept for a second; and of requests
-REPEATED_HEAD_BYTES_MAX = 1024  # of a request's head that is cached: clients repeat short ones
+HEADS_MAX = 256  # the size of each cache: request heads, and response heads (kept for a second)
+REPEATED_HEAD_BYTES_MAX = 1024  # the largest request head to cache; clients repeat short ones
 CREDENTIALS = frozenset(("authorization", "x-registry-auth", "x-registry-config"))
 """Headers that keep a request's head out of the cache."""
 
@@ -89,13 +89,13 @@ class Stream(Protocol):
 
 @attrs.frozen
 class Streaming:
-    """An answer in parts: its head, and the items that are encoded into its body."""
+    """A streaming response: its head, and the items that are encoded into its body."""
 
     head: Streamed
     items: AsyncIterator[Any]
     feed: Callable[[bytes], Awaitable[None]] | None = None
     """Takes the client's input, b"" at its end, for a stream that took the connection over. Such a
-    client may read the answer as slowly as it likes."""
+    client may read the response as slowly as it likes."""
 
 
 Respond: TypeAlias = Callable[[str, str, Mapping[str, str], bytes], Awaitable[Response | Streaming]]
@@ -103,7 +103,7 @@ Respond: TypeAlias = Callable[[str, str, Mapping[str, str], bytes], Awaitable[Re
 
 @attrs.frozen
 class RequestHead:
-    """The head of a request: as handlers see it, and the length of its body."""
+    """The head of a request as handlers see it, with the length of its body."""
 
     method: str
     target: str
@@ -112,7 +112,7 @@ class RequestHead:
 
 
 class TooLarge(Exception):
-    """Raised for a body above a limit, with the HTTP status and message for the answer."""
+    """Raised for a body above a limit, with the HTTP status and message for the response."""
 
     def __init__(self, status: int, message: str = "the request body is too large") -> None:
         super().__init__(message)
@@ -120,7 +120,8 @@ class TooLarge(Exception):
 
 
 class Joins(Protocol):
-    """Takes over some requests, with their connections, before their bodies are read."""
+    """A relay that takes over some requests, with their connections, before their bodies are read.
+    ``is_theirs`` selects the requests, and ``join`` takes one over."""
 
     def is_theirs(self, target: str) -> bool: ...
 
@@ -128,7 +129,7 @@ class Joins(Protocol):
 
 
 class HttpServer:
-    """The shared part of a server's connections. ``headers`` go with every answer."""
+    """The state that a server's connections share. ``headers`` are added to every response."""
 
     def __init__(
         self,
@@ -147,7 +148,7 @@ class HttpServer:
         self.concurrency: ConcurrencyHint = ConcurrencyHint()
         self._clock = clock
         self._second = -1
-        self._heads: dict[tuple[Any, ...], bytes] = {}
+        self._response_heads: dict[tuple[Any, ...], bytes] = {}
         self._requests: dict[bytes, RequestHead] = {}
 
     def repeated(self, data: bytes) -> tuple[RequestHead, bytes] | None:
@@ -171,30 +172,30 @@ class HttpServer:
             self._requests[bytes(start)] = head
 
     def known_head(self, answer: Response, writer: h11.Connection) -> bytes:
-        """Return the head of a whole answer, as ``writer`` encodes it, for a connection that stays
-        open. Equal heads are encoded only once within a second."""
+        """Return the head of a complete response, as ``writer`` encodes it, for a connection that
+        stays open. Equal heads are encoded only once within a second."""
         second = int(self._clock())
-        if self._second != second or len(self._heads) >= HEADS_MAX:
+        if self._second != second or len(self._response_heads) >= HEADS_MAX:
             self._second = second
-            self._heads.clear()
+            self._response_heads.clear()
         key = (answer.status, answer.content_type, answer.headers, len(answer.body))
-        encoded = self._heads.get(key)
+        encoded = self._response_heads.get(key)
         if encoded is None:
             head = self.head(answer, len(answer.body))
-            encoded = self._heads[key] = written(writer, head)
+            encoded = self._response_heads[key] = written(writer, head)
         return encoded
 
     def kept_head(self, answer: Response) -> bytes | None:
-        """Return the same head if it was already encoded within this second."""
+        """Return the head that :meth:`known_head` has cached within this second, or None."""
         if self._second != int(self._clock()):
             return None
         key = (answer.status, answer.content_type, answer.headers, len(answer.body))
-        return self._heads.get(key)
+        return self._response_heads.get(key)
 
     def head(
         self, answer: Response | Streamed, length: int | None, *, last: bool = False
     ) -> h11.Response:
-        """Return the head of an answer, for h11 to encode."""
+        """Return the head of a response, for h11 to encode."""
         date = formatdate(int(self._clock()), usegmt=True).encode()
         headers = [*self.headers, (b"Date", date)]
         if answer.content_type:
@@ -211,7 +212,8 @@ class HttpServer:
     async def answer(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
-        """Return the handler's answer; an exception that is a bug is logged."""
+        """Return the handler's response. An unexpected exception is logged, and gives status
+        500."""
         try:
             return await self.respond(method, target, headers, body)
         except Exception:
@@ -244,8 +246,8 @@ class _Connection:
         self._stream = stream
         self._reset_parser(b"", is_closed=False)
         self._scope = trio.CancelScope()
-        self._is_timed = False
-        self._idles_until = -math.inf
+        self._has_step_deadline = False
+        self._idle_deadline = -math.inf
         self._send_timeout_s = SEND_TIMEOUT_S
         self._reserved_bytes = 0  # bytes of the body being read, as counted in the server's sum
 
@@ -261,23 +263,23 @@ class _Connection:
     def _set_deadline(self, seconds: float) -> None:
         """Close the connection unless the next step is finished within this many seconds."""
         self._scope.deadline = trio.current_time() + seconds
-        self._is_timed = True
+        self._has_step_deadline = True
 
     def _set_idle_deadline(self, now: float) -> None:
         """Set the idle deadline. It also covers handlers, none of which takes as long."""
         until = now + IDLE_TIMEOUT_S
-        if self._is_timed or not 0 <= until - self._idles_until <= IDLE_SLACK_S:
-            self._scope.deadline = self._idles_until = until
-            self._is_timed = False
+        if self._has_step_deadline or not 0 <= until - self._idle_deadline <= IDLE_SLACK_S:
+            self._scope.deadline = self._idle_deadline = until
+            self._has_step_deadline = False
 
     # -- one request
 
     def _reset_parser(self, ahead: bytes, *, is_closed: bool) -> None:
         """Prepare for the next request. Each has its own ``h11.Connection``, which begins with the
-        bytes read ahead. So a cached answer can be sent without h11, which need not know that it is
-        complete."""
+        bytes read ahead. So a cached response can be sent without h11, which need not know that it
+        is complete."""
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
-        self._is_fed = bool(ahead)
+        self._has_read_ahead = bool(ahead)
         self._unread = b""  # a request that h11 has not parsed
         if ahead:
             self._h11.receive_data(ahead)
@@ -325,7 +327,7 @@ class _Connection:
     async def _read_request(self) -> tuple[RequestHead, bytes] | None:
         """Return the next request and its body; None at the end of the connection."""
         data = b""
-        if not self._is_fed:
+        if not self._has_read_ahead:
             data = await self._stream.receive_some(CHUNK_BYTES)
             repeated = self._server.repeated(data)
             if repeated is not None:
@@ -352,7 +354,7 @@ class _Connection:
         return head, body
 
     def _parse_deferred_request(self) -> None:
-        """Let h11 parse the request after all, since it has to encode an answer that is not
+        """Let h11 parse the request after all, since it has to encode a response that is not
         cached."""
         self._h11.receive_data(self._unread)
         self._unread = b""
@@ -367,7 +369,7 @@ class _Connection:
                 return event
             if event is not h11.NEED_DATA:
                 return None
-            if not self._is_timed:
+            if not self._has_step_deadline:
                 self._set_deadline(HEAD_TIMEOUT_S)
             await self._receive()
 
@@ -388,8 +390,8 @@ class _Connection:
                 is_waiting = True
                 self._set_deadline(BODY_TIMEOUT_S)
             if self._h11.they_are_waiting_for_100_continue:
-                go_on = h11.InformationalResponse(status_code=100, headers=[])
-                await self._stream.send_all(written(self._h11, go_on))
+                continue_response = h11.InformationalResponse(status_code=100, headers=[])
+                await self._stream.send_all(written(self._h11, continue_response))
             await self._receive()
 
     def _reserve_body_bytes(self, count: int, size: int) -> None:
@@ -408,7 +410,7 @@ class _Connection:
     async def _receive(self) -> None:
         self._h11.receive_data(await self._stream.receive_some(CHUNK_BYTES))
 
-    # -- one answer
+    # -- one response
 
     async def _send(self, answer: Response, *, has_body: bool = True, last: bool = False) -> None:
         server, body = self._server, answer.body
@@ -425,22 +427,22 @@ class _Connection:
         if len(data) > CHUNK_BYTES:  # the socket accepts less at once
             self._set_deadline(SEND_TIMEOUT_S)
         if self._server.concurrency.has(id(self), now):
-            await trio.lowlevel.checkpoint()  # answers of one round of the loop leave in the next
+            await trio.lowlevel.checkpoint()  # so that concurrent responses are sent together
         await self._stream.send_all(data)
-        self._set_idle_deadline(trio.current_time() if self._is_timed else now)
+        self._set_idle_deadline(trio.current_time() if self._has_step_deadline else now)
 
     async def _refuse(self, status: int, text: str) -> None:
         """Answer a bad request with an error, before the connection ends."""
         if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             await self._send(failure(status, text), last=True)
-            # Closing a socket with unread bytes resets the connection, and the answer is lost.
+            # Closing a socket with unread bytes resets the connection, and the response is lost.
             self._set_deadline(LINGER_S)
             while await self._stream.receive_some(CHUNK_BYTES):
                 pass
 
     async def _send_stream(self, answer: Streaming) -> bool:
         """Send a stream; return whether it was sent to its end."""
-        self._scope.deadline = self._idles_until = math.inf
+        self._scope.deadline = self._idle_deadline = math.inf
         async with aclosing(answer.items) as items:  # type: ignore[type-var]
             head = self._server.head(answer.head, None)
             await self._send_part(written(self._h11, head))
@@ -487,7 +489,7 @@ class _Connection:
             await self._stream.send_all(data)
 
     async def _watch_client(self, scope: trio.CancelScope) -> None:
-        """End the stream as soon as the client has gone."""
+        """End the stream as soon as the client disconnects."""
         ahead = 0
         try:
             while ahead < HEAD_BYTES_MAX:

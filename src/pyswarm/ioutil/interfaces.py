@@ -42,7 +42,8 @@ class Interface:
     """IPv4 and IPv6, as the kernel orders them."""
 
     def usable(self, version: int) -> tuple[str, ...]:
-        """Return the addresses of IP ``version`` for other hosts, without link-local ones."""
+        """Return the addresses of IP ``version`` that other hosts can use, which excludes
+        link-local ones."""
         parsed = [ipaddress.ip_address(address) for address in self.addresses]
         return tuple(
             str(address)
@@ -63,31 +64,32 @@ def interfaces() -> tuple[Interface, ...]:
     except OSError:
         return ()
     addresses_by_index: dict[int, list[str]] = {}
-    for (family, _, _, _, index), has in addresses:
-        packed = has.get(_LOCAL_ADDRESS, has.get(_REMOTE_ADDRESS))
+    for (family, _, _, _, index), attributes in addresses:
+        packed = attributes.get(_LOCAL_ADDRESS, attributes.get(_REMOTE_ADDRESS))
         if packed is not None and family in (socket.AF_INET, socket.AF_INET6):
             addresses_by_index.setdefault(index, []).append(socket.inet_ntop(family, packed))
     return tuple(
         Interface(
-            name=has[_LINK_NAME].rstrip(b"\0").decode(errors="replace"),
+            name=attributes[_LINK_NAME].rstrip(b"\0").decode(errors="replace"),
             is_up=bool(flags & _UP),
             is_loopback=bool(flags & _LOOPBACK),
-            kind=_attributes(has.get(_LINK_INFO, b""))
-            .get(_LINK_INFO_KIND, b"")
-            .strip(b"\0")
-            .decode(),
+            kind=_link_kind(attributes.get(_LINK_INFO, b"")),
             addresses=tuple(addresses_by_index.get(index, ())),
         )
-        for (_, _, index, flags, _), has in links
+        for (_, _, index, flags, _), attributes in links
     )
 
 
+def _link_kind(link_info: bytes) -> str:
+    return _attributes(link_info).get(_LINK_INFO_KIND, b"").strip(b"\0").decode()
+
+
 def _dump(
-    kernel: socket.socket, request_type: int, reply_type: int, form: struct.Struct
+    kernel: socket.socket, request_type: int, reply_type: int, layout: struct.Struct
 ) -> Iterator[tuple[tuple[int, ...], dict[int, bytes]]]:
-    """Yield the kernel's entries of one kind: the fields of ``form``, and attributes by type."""
-    size = _HEADER.size + form.size
-    kernel.send(_HEADER.pack(size, request_type, _DUMP, request_type, 0) + bytes(form.size))
+    """Yield the kernel's entries of one kind: the fields of ``layout``, and attributes by type."""
+    size = _HEADER.size + layout.size
+    kernel.send(_HEADER.pack(size, request_type, _DUMP, request_type, 0) + bytes(layout.size))
     while True:
         data = kernel.recv(_READ_BYTES)
         while data:
@@ -100,7 +102,7 @@ def _dump(
             if type == _ERROR:
                 raise OSError("the kernel does not list its network interfaces")
             if type == reply_type:
-                yield form.unpack_from(message, _HEADER.size), _attributes(message[size:])
+                yield layout.unpack_from(message, _HEADER.size), _attributes(message[size:])
 
 
 def _attributes(data: bytes) -> dict[int, bytes]:

@@ -57,7 +57,7 @@ def parse_address(text: str, *, tls: bool = False) -> ListenAddress:
     """Parse ``unix:///path.sock`` or ``tcp://127.0.0.1:2375``.
 
     Raises ``InvalidArgument``, also for TCP addresses that other hosts can reach, unless ``tls``
-    says that clients are verified by their certificates.
+    indicates that clients are verified by their certificates.
     """
     scheme, _, rest = trimmed(text).partition("://")
     if scheme == "unix" and rest.startswith("/"):
@@ -112,7 +112,8 @@ _UCRED = struct.Struct("iII")  # pid, uid and gid
 
 
 class SocketStream:
-    """A connected socket. A receive takes one pass of the event loop, a send that fits none."""
+    """A connected socket. A receive takes one iteration of the event loop; a send that fits into
+    the socket's buffer takes none."""
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -163,15 +164,15 @@ class SocketStream:
 
     async def send_all(self, data: bytes) -> None:
         """Send all data."""
-        left = memoryview(data)
+        remaining = memoryview(data)
         while True:
             try:
-                left = left[self._socket.send(left) :]
+                remaining = remaining[self._socket.send(remaining) :]
             except BlockingIOError:
                 pass
             except OSError as problem:
                 raise trio.BrokenResourceError from problem
-            if not left:
+            if not remaining:
                 return
             await trio.lowlevel.wait_writable(self._socket)
 
@@ -222,7 +223,7 @@ def _open(address: ListenAddress) -> socket.socket:
 
 
 def _open_unix(path: str) -> socket.socket:
-    """Create a private unix socket, in place of one that does not answer."""
+    """Create a private unix socket, replacing a stale one."""
     _remove_stale(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

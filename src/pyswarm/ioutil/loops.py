@@ -73,7 +73,8 @@ class Loop(ABC):
 
     @abstractmethod
     async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
-        """Call ``send``, wake ``target``, and wait in this loop until it has finished ``call``."""
+        """Call ``send``, wake ``target``, and wait in this loop until ``target`` has finished
+        ``call``."""
 
     @abstractmethod
     def interrupter(self) -> Interrupter:
@@ -92,7 +93,7 @@ class Loop(ABC):
         self._flush()
 
     def _flush(self) -> None:
-        """Wake the loop for what is in its queue, unless that was done already."""
+        """Wake the loop to process its queue, unless that was done already."""
         if self._is_woken or not self._queue:
             return
         if os.getpid() != self._pid:
@@ -138,7 +139,8 @@ class Loop(ABC):
         return partial(self.soon, call.cancel)
 
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
-        """Return ``await function(*args)``, run in this loop, to a task of any loop.
+        """Run ``await function(*args)`` in this loop, and return its result. The caller may be a
+        task of any loop.
 
         A cancelled caller waits until the coroutine has ended. Raises ``Cancelled`` if the loop
         ends first.
@@ -157,7 +159,8 @@ class Loop(ABC):
         *args: Any,
         poll: Callable[[], object] | None = None,
     ) -> T:
-        """Return ``await function(*args)``, run in this loop, to a thread that blocks meanwhile.
+        """Run ``await function(*args)`` in this loop, and block the calling thread until it has the
+        result.
 
         Ctrl-C cancels the coroutine, and so does an exception of ``poll``, which is called
         periodically during the wait. Raises ``Cancelled`` if the loop ends first.
@@ -185,7 +188,8 @@ class Loop(ABC):
         return cast("T", call.result())
 
     def ask(self, function: Callable[[], T]) -> T:
-        """Return ``function()``, called in this loop, to any thread, the loop's own included.
+        """Call ``function()`` in this loop, and return its result. Any thread may call this,
+        including the loop's own.
 
         Raises ``Unavailable`` if the loop has ended or does not answer in time.
         """
@@ -240,7 +244,7 @@ class TrioLoop(Loop):
         self._workers = Workers()
 
     def _attach(self) -> None:
-        """Become the handle of the running trio loop."""
+        """Bind this handle to the running trio loop."""
         self._token = trio.lowlevel.current_trio_token()
         self._thread_id = threading.get_ident()
         _trio_loop.set(self)
@@ -414,7 +418,7 @@ class AsyncioLoop(Loop):
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
         self._waiting = 0
-        self._flushes: Loop | None = None  # the loop that this one is about to wake
+        self._pending_flush: Loop | None = None  # the loop that this one is about to wake
 
     @property
     def is_running(self) -> bool:
@@ -460,8 +464,8 @@ class AsyncioLoop(Loop):
         send()
         if not self._waiting:
             target._flush()
-        elif self._flushes is not target:  # other tasks may make calls in this round too
-            self._flushes = target
+        elif self._pending_flush is not target:  # other tasks may make calls in this round too
+            self._pending_flush = target
             self._loop.call_soon(self._flush_target, target)
         self._waiting += 1
         try:
@@ -480,7 +484,7 @@ class AsyncioLoop(Loop):
             self._waiting -= 1
 
     def _flush_target(self, target: Loop) -> None:
-        self._flushes = None
+        self._pending_flush = None
         target._flush()
 
     def interrupter(self) -> Interrupter:
@@ -504,7 +508,7 @@ class _AsyncioInterrupter(Interrupter):
         task, self._task = self._task, None
         if task is None or not self._has_cancelled:
             return error
-        # Several requests arrive as one exception, so only their count tells whose it is.
+        # Several requests arrive as one exception, so only their count shows whose it is.
         is_own = task.uncancel() <= self._earlier_requests
         return None if is_own and isinstance(error, asyncio.CancelledError) else error
 
@@ -517,14 +521,15 @@ def current_loop() -> Loop:
     if trio.lowlevel.in_trio_task():
         return trio_loop()
     running = asyncio.get_running_loop()
-    known: AsyncioLoop | None = getattr(_per_thread, "loop", None)
-    if known is None or known._loop is not running:
-        known = _per_thread.loop = AsyncioLoop(running)
-    return known
+    cached: AsyncioLoop | None = getattr(_per_thread, "loop", None)
+    if cached is None or cached._loop is not running:
+        cached = _per_thread.loop = AsyncioLoop(running)
+    return cached
 
 
 async def run_under_trio(function: Callable[..., Awaitable[T]], *args: Any) -> T:
-    """Return ``await function(*args)``, which needs trio but no particular loop, to any task."""
+    """Run ``await function(*args)``, which needs trio but no particular loop, from a task of any
+    loop."""
     caller_loop = current_loop()
     if isinstance(caller_loop, TrioLoop):
         return await function(*args)

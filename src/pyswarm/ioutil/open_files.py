@@ -3,7 +3,7 @@
 The soft limit is the one in force, and a process may raise it up to the hard limit. The soft limit
 is low by default, for the sake of programs that use ``select``. A node raises it while it forwards
 connections. Its tasks, and processes that the host program forks, get the original limit, and so
-does the host program when its last such node has stopped.
+does the host program once no node needs the raised limit any more.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps the errors of a call truthful about what the call has changed.
+"""Makes a call's errors report correctly whether the call has changed anything.
 
 A refusal promises that nothing happened. One request can keep that promise by itself, but a call
 such as ``stack.remove()`` makes several requests and reads, and any of them can fail after an

@@ -15,7 +15,7 @@ import trio
 WAIT_S = 0.01
 
 _paths: list[str] = []
-_expected: list[object] = []
+_open_blocks: list[object] = []
 
 
 @contextmanager
@@ -32,16 +32,16 @@ def hide_from_tasks(path: str | os.PathLike[str]) -> Iterator[None]:
 @contextmanager
 def opening_sockets() -> Iterator[None]:
     """Delay the start of tasks while sockets are opened: only what exists can be hidden."""
-    _expected.append(token := object())
+    _open_blocks.append(token := object())
     try:
         yield
     finally:
-        _expected.remove(token)
+        _open_blocks.remove(token)
 
 
 async def wait_complete() -> None:
     """Wait until no :func:`opening_sockets` block is open, in any thread."""
-    while _expected:  # noqa: ASYNC110
+    while _open_blocks:  # noqa: ASYNC110
         await trio.sleep(WAIT_S)
 
 
@@ -51,4 +51,4 @@ def registered() -> list[str]:
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
-    os.register_at_fork(after_in_child=_expected.clear)
+    os.register_at_fork(after_in_child=_open_blocks.clear)

@@ -29,8 +29,8 @@ host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
 
 
 def kill_rest(session: int, mark: str) -> None:
-    """Kill every process of a session but its leader, and each with ``mark`` (``NAME=value``) in
-    its environment, until none is left."""
+    """Kill every process of a session except its leader, and every process with ``mark``
+    (``NAME=value``) in its environment, until none is left."""
     while pids := _table.task_processes(session, mark):
         for pid in pids:
             with suppress(ProcessLookupError):

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pyswarm.agent.executor import Usage
 from pyswarm.ioutil.socket_table import listeners_at
 
-_LISTENS = {"tcp": " 0A ", "udp": " 07 "}  # the state of a socket that listens, in ``/proc/net``
+_LISTEN_STATES = {"tcp": " 0A ", "udp": " 07 "}  # as ``/proc/net`` shows them
 _ENDED = (b"Z", b"X")  # the states of a zombie
 
 
@@ -42,7 +42,7 @@ def is_alive(pid: int) -> bool:
 
 
 def task_processes(session: int, mark: str) -> list[int]:
-    """Return the running processes of a session but its leader, and those with ``mark`` in their
+    """Return the running processes of a session except its leader, and those with ``mark`` in their
     environment."""
     pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
     return [pid for pid in pids if pid != session and _belongs(pid, session, mark.encode())]
@@ -71,12 +71,11 @@ def _stat(pid: int) -> list[bytes]:
 
 
 def host_cpu_seconds() -> float:
-    """Return the time of all processors of this host since its start, idle time included."""
+    """Return the total CPU time of this host since it booted, idle time included."""
     with open("/proc/stat", encoding="ascii") as file:
         words = file.readline().split()
-    return sum(map(int, words[1:9])) / os.sysconf(
-        "SC_CLK_TCK"
-    )  # guests' time is part of the others
+    # The later columns hold guest time, which these already include.
+    return sum(map(int, words[1:9])) / os.sysconf("SC_CLK_TCK")
 
 
 def usage_below(pid: int) -> Usage:
@@ -102,8 +101,8 @@ def listening(
             continue
         with suppress(OSError):  # the kernel answers only for the caller's network namespace
             if ports and os.path.samefile(f"/proc/{pid}/ns/net", "/proc/thread-self/ns/net"):
-                known = [listener for port in ports for listener in listeners_at(protocol, port)]
-                addresses |= {(host, port): None for host, port, id in known if str(id) in inodes}
+                sockets = [listener for port in ports for listener in listeners_at(protocol, port)]
+                addresses |= {(host, port): None for host, port, id in sockets if str(id) in inodes}
                 continue
         for table in (protocol, f"{protocol}6"):
             addresses.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
@@ -122,7 +121,7 @@ def _sockets_of(pid: int) -> dict[str, None]:
 
 
 def _entries(path: str, protocol: str, inodes: Mapping[str, None]) -> Iterable[tuple[str, int]]:
-    state = _LISTENS[protocol]
+    state = _LISTEN_STATES[protocol]
     try:
         with open(path, encoding="ascii") as table:
             lines = [line for line in table if state in line]

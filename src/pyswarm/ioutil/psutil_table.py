@@ -1,6 +1,6 @@
 """The process table of systems other than Linux, by psutil.
 
-Each function means the same as its namesake in :mod:`~pyswarm.ioutil.procfs`. A process
+Each function behaves like the one of the same name in :mod:`~pyswarm.ioutil.procfs`. A process
 that ends meanwhile, or that is another user's, is left out.
 """
 
@@ -41,7 +41,7 @@ def is_alive(pid: int) -> bool:
 
 
 def task_processes(session: int, mark: str) -> list[int]:
-    """Return the running processes of a session but its leader, and those with ``mark`` in their
+    """Return the running processes of a session except its leader, and those with ``mark`` in their
     environment."""
     name, _, value = mark.partition("=")
     pids = []
@@ -55,7 +55,7 @@ def task_processes(session: int, mark: str) -> list[int]:
 
 
 def host_cpu_seconds() -> float:
-    """Return the time of all processors of this host since its start, idle time included."""
+    """Return the total CPU time of this host since it booted, idle time included."""
     return float(sum(psutil.cpu_times()))
 
 

@@ -136,7 +136,7 @@ class HostedBlock(Generic[T_co]):
         atexit.register(self._exit_with_interpreter)
 
     def _exit_with_interpreter(self) -> None:
-        with suppress(LeaseLost):  # of a lock whose cluster was closed; nobody can react any more
+        with suppress(LeaseLost):  # a lock's cluster was closed; nobody can react any more
             self.exit()
 
     def _begin_exit(self) -> bool:
@@ -148,7 +148,8 @@ class HostedBlock(Generic[T_co]):
         return os.getpid() == self._pid  # in a forked child, the block is the parent's
 
     def _thread_to_join(self) -> LoopThread | None:
-        """Return the block's own thread, unless that waits for the caller, as for a callback."""
+        """Return the block's own thread, unless that thread is waiting for the caller, as it does
+        for a callback."""
         if any(block.loop is self._thread for block in _enclosing.get()):
             return None  # it stops by itself
         return self._thread
@@ -261,7 +262,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
     """Something that is not running yet, such as the result of ``Cluster.init()``.
 
     Enter it with ``async with``, or call :meth:`start` and later ``aclose()``. Both work under
-    asyncio and trio, once.
+    asyncio and trio. It can be started only once.
     """
 
     def __init__(
@@ -394,4 +395,4 @@ class Startable(AbstractAsyncContextManager[T_co]):
             )
 
         def __exit__(self, *_: object) -> None:
-            """Exist, so that ``with`` reaches :meth:`__enter__` and its explanation."""
+            """Do nothing. This exists so that ``with`` reaches the error in :meth:`__enter__`."""

@@ -5,7 +5,7 @@ directories that nobody has locked. The lock is on the directory itself, because
 temporary files may delete a lock file; ``systemd-tmpfiles`` also skips a locked directory. The
 file ``lock`` inside is locked as well, since older releases on the same host check only that.
 
-A directory that tasks need while their node is away (live restore) has shared locks, which the
+A directory that tasks need while their node is stopped (live restore) has shared locks, which the
 tasks' supervisors hold too. It is removed only when none of them is left.
 """
 
@@ -167,7 +167,8 @@ def _remove_if_unlocked(path: Path) -> None:
 
 
 def _is_own_directory(path: Path) -> bool:
-    """Any user may create an entry of any name in a place for temporary files."""
+    """Return whether this user owns the directory. Any user may create an entry of any name in a
+    shared temporary directory."""
     info = path.lstat()
     return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid()
 

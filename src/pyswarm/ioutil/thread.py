@@ -1,8 +1,8 @@
 """A dedicated thread for short blocking calls.
 
-Two reasons not to use trio's worker threads: they end after ten idle seconds, and a process with a
-parent-death signal dies when the *thread* that started it ends; and a closed executor must leave no
-thread behind. Calls run one after another, in their order.
+trio's worker threads are unsuitable for two reasons. They end after ten idle seconds, and a process
+with a parent-death signal dies when the *thread* that started it ends. Also, a closed executor must
+leave no thread behind. Calls run one at a time, in order.
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ class DedicatedThread:
     async def run_abandonable(
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Do the same, but abandon the call on cancellation and drop its result."""
+        """Like :meth:`run`, but abandon the call on cancellation and drop its result."""
         call = self._submit(lambda: function(*args, **kwargs))
         await call.done.wait()
         return call.answer()
 
     def stop(self) -> None:
-        """End the thread after its pending calls. This blocks, so await them before."""
+        """End the thread after its pending calls. This blocks, so await them first."""
         thread = self._thread
         self.stop_nowait()
         if thread is not None:

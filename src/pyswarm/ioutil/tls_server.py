@@ -46,8 +46,8 @@ def certificate_context(certificate: str | Path, key: str | Path) -> ssl.SSLCont
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         for path in (certificate, key):
-            Path(path).open("rb").close()  # OpenSSL does not say which file it cannot read
-        context.load_cert_chain(certificate, key, password="")  # or it prompts for one
+            Path(path).open("rb").close()  # OpenSSL does not report which file it cannot read
+        context.load_cert_chain(certificate, key, password="")  # otherwise OpenSSL prompts for one
     except OSError as problem:
         raise InvalidArgument(
             f"cannot use the certificate {certificate} with the key {key}: {_describe(problem)}",
@@ -129,7 +129,7 @@ class TlsStream:
 
 
 class TlsAcceptor:
-    """Does the handshakes of a server that has at most ``connections_max`` connections."""
+    """Performs the handshakes of a server that has at most ``connections_max`` connections."""
 
     def __init__(self, context: ssl.SSLContext, connections_max: int) -> None:
         self._context = context

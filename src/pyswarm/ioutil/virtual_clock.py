@@ -156,8 +156,8 @@ class VirtualClock(trio.abc.Clock):
 
     @contextmanager
     def _installed(self) -> Iterator[None]:
-        """Be the loop's clock. Timeouts that began earlier stay on the earlier clock, so that a
-        test's guard against hanging does not expire in virtual time."""
+        """Install this as the loop's clock. Timeouts that began earlier stay on the earlier clock,
+        so that a test's guard against hanging does not expire in virtual time."""
         runner, outer = self._runner, self._outer
         self._outer_deadlines = {scope: scope.deadline for scope in self._timed_scopes()}
         for scope in self._outer_deadlines:
@@ -194,7 +194,7 @@ class VirtualClock(trio.abc.Clock):
 class VirtualGuest(trio.abc.Clock):
     """A trio loop in the thread of another event loop, which runs only when that host calls it.
 
-    It is also its own clock, for the moments before and after a :class:`VirtualClock` replaces it.
+    It is also its own clock, before and after a :class:`VirtualClock` replaces it.
     ``host_callbacks`` is the host's queue: time does not pass while that has an entry.
     """
 

@@ -1,4 +1,5 @@
-"""Tasks that wait: for one answer (:class:`Waiter`), and for work (:class:`Wakeup`)."""
+"""Lightweight primitives with which a task waits for one answer (:class:`Waiter`) or for work
+(:class:`Wakeup`)."""
 
 from __future__ import annotations
 
@@ -41,7 +42,7 @@ class Waiter:
 
     def wait(self) -> Awaitable[Any]:
         """Return an awaitable for the answer, to be awaited at once; it raises the answer's error.
-        This is no coroutine, since that would be most of the cost of waiting."""
+        This is not a coroutine, since that would be most of the cost of waiting."""
         if self.answered:
             return self._checkpoint()
         self.task = trio.lowlevel.current_task()
@@ -59,7 +60,7 @@ class Waiter:
 
 
 class Wakeup:
-    """Wakes one task, repeatedly. Lighter than a new event for every time."""
+    """Wakes one task, repeatedly. It is lighter than creating an event each time."""
 
     __slots__ = ("is_pending", "task")
 
@@ -88,7 +89,8 @@ class Wakeup:
         return self.task is not None
 
     async def wait(self) -> None:
-        """Sleep until woken; not at all while ``is_pending``, which the task resets as it works."""
+        """Sleep until woken. Only yield if ``is_pending`` is set, which the task resets as it
+        works."""
         if self.is_pending:
             await trio.lowlevel.checkpoint()
         else:
@@ -97,13 +99,13 @@ class Wakeup:
 
 
 class IdleHook(trio.abc.Instrument):
-    """Calls ``wake`` when the loop is about to sleep while ``waits()`` is true: for work that may
-    become needless if other tasks run first. Until then it costs no switch of tasks."""
+    """Calls ``wake`` when the loop is about to sleep while ``waits()`` is true. This suits work
+    that may become unnecessary if other tasks run first. Until then it costs no task switch."""
 
     def __init__(self, waits: Callable[[], bool], wake: Callable[[], None]) -> None:
         self._waits = waits
         self._wake = wake
-        self._rounds = 0  # without sleep, while something waits
+        self._rounds = 0  # iterations without sleep while `waits()` is true
         self._run_soon = trio.lowlevel.current_trio_token().run_sync_soon
         self._clock_autojumps = hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
 
