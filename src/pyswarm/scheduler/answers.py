@@ -1,4 +1,4 @@
-"""A cache of one answer for each node, of which only those of changed nodes are computed again."""
+"""Caches one computed value per node, and computes it again only when that node changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class NodeAnswers(Generic[T]):
     def __init__(self, since: float) -> None:
         self.found: dict[int, T] = {}
         self.since: float = since
-        """The earliest time from which an asker may have waited, if the answers depend on it."""
+        """For backfill: the answers hold for tasks that began to wait at this time or later."""
         self._volatile: list[int] = []
         self._positions = (-1, -1)
 

@@ -1,4 +1,4 @@
-"""One turn of a service in the queue: its tasks get nodes, or else room is set aside for them.
+"""Serves one service's turn in the queue: its tasks get nodes, or room is set aside for them.
 
 Tasks first return to the room that their slots have kept, unless a better node is free. Those that
 find no node reserve the room of stopping tasks and of victims
@@ -42,7 +42,8 @@ class Contention(GroupPlacement):
         self._has_stopped_tasks = False  # the same, but once its end is reached
         self._has_rewritten = False  # whether a task may be in more than one decision
         self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
-        self._lines: dict[Hashable, str] = {}  # the job's task that reserves for its equals
+        self._first_jobs: dict[Hashable, str] = {}
+        """By shape and priority, the id of the one waiting task of a job that has a reservation."""
         self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
         """The shapes and priorities for which neither a node nor a reservation was found, with the
         end of the log ``freed`` at that moment, and the time since when the task had waited."""
@@ -98,7 +99,7 @@ class Contention(GroupPlacement):
             self._restore_kept(returning, decisions)
 
     def _keepers(self, group: TaskGroup, decisions: list[Decision]) -> list[Task]:
-        """Return the tasks of a group that keep room, after giving up what is of no use to them."""
+        """Return the tasks of a group that keep room. Room that a task cannot use is released."""
         kept = self.reservations.kept
         keepers = []
         for task in [task for task in group.in_order().values() if task.id in kept]:
@@ -109,8 +110,8 @@ class Contention(GroupPlacement):
         return keepers
 
     def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
-        """Return False if the slot must move to another node. If its new spec may run on no node,
-        it keeps its room for the rollback."""
+        """Return whether a slot keeps its room. It does not if it must move to another node. If no
+        node admits its new spec, it keeps the room for the rollback."""
 
         def is_allowed(info: NodeInfo) -> bool:
             return shape.class_fit(info) == FITS and shape.named(info)
@@ -275,7 +276,7 @@ class Contention(GroupPlacement):
         return is_ready
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
-        """Remember that a task has found nothing, if tasks of other services cannot either."""
+        """Remember that a task found no room, if equal tasks of other services find none."""
         is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
         if is_typical and self._is_plain(group) and not self._has_plugins:
             self._refused[group.shape, group.policy.priority] = self.freed.end, task.created_at
@@ -358,8 +359,8 @@ class Contention(GroupPlacement):
         """
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.max_replicas or self.filters or task.node_id
-        line = (group.shape, group.policy.priority)
-        if not is_unique and self.reservations.is_in_force(self._lines.get(line, "")):
+        kind = (group.shape, group.policy.priority)
+        if not is_unique and self.reservations.is_in_force(self._first_jobs.get(kind, "")):
             return {}
         if any(self._running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
@@ -369,7 +370,7 @@ class Contention(GroupPlacement):
         if len(search.reservations) < len(waiting) or self._has_read_more():
             return {}
         if not is_unique:
-            self._lines[line] = task.id
+            self._first_jobs[kind] = task.id
         return search.reservations
 
     def _backfill_each(

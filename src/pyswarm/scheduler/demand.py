@@ -38,7 +38,7 @@ class Demand:
 
     def __init__(self, nodes: Mapping[str, NodeInfo] | None = None) -> None:
         self.typical: dict[str, Typical] = {}
-        """By kind. The amount is about that of one task, and at least one unit."""
+        """The typical need for each kind. Its amount is about one task's, and at least one unit."""
         self.key: tuple[tuple[str, Typical], ...] = ()
         """The same as ``typical``, as a key for caches."""
         self._totals: dict[str, tuple[int, int, int, int]] = {}
@@ -49,8 +49,8 @@ class Demand:
 
     @property
     def scarce(self) -> frozenset[int]:
-        """The ``class_id`` of the nodes whose units the tasks with constraints require more than
-        those of the average node. A task requires all units that it may use in equal parts."""
+        """The ids of the node classes whose units are in above-average demand by tasks with
+        constraints. A task's demand is divided equally among all the units that it may use."""
         if self._scarce is None:
             pressures: Counter[tuple[str, int]] = Counter()
             averages: Counter[str] = Counter()

@@ -41,7 +41,7 @@ class Rejected:
     node: str
     """The node's name."""
     missing: str
-    """What it lacks."""
+    """What the node lacks."""
     also: tuple[str, ...] = ()
     """The later filters that it fails too."""
 
@@ -100,7 +100,7 @@ class Explanation(Serializable):
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The last output of the task if it has failed, or of the failed task that it replaces."""
     behind: tuple[str, ...] = attrs.field(default=(), metadata=since(4))
-    """The services for which the room is set aside that a waiting task could otherwise take."""
+    """The services that have reserved or kept room which this waiting task could otherwise take."""
     reservation: str = attrs.field(default="", metadata=since(4))
     """Where room is set aside for a waiting task, and for which services' tasks it waits there."""
 
@@ -238,7 +238,7 @@ def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rej
 
 
 class GroupView:
-    """The shared part of a group's explanations: rejected nodes, and nodes that fit."""
+    """What the explanations of a group's tasks share: the rejected nodes, and those that fit."""
 
     def __init__(self, scheduler: Scheduler, group: TaskGroup) -> None:
         self.scheduler = scheduler
@@ -296,12 +296,12 @@ class GroupView:
         self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[tuple[str, ...], int]
     ) -> tuple[float, ...]:
         """Return the rank of a node: the smallest is best."""
-        group, mine = self.group, info is own
+        group, is_own = self.group, info is own
         paths = paths_of(group, info) if group.levels else ()
         branches = (levels.get(path, 0) for path in paths)
         score = self.scheduler.score(info, group)
         if self.scheduler.spreads:  # its last two numbers count tasks
-            score = (*score[:-2], score[-2] - mine, score[-1] - mine)
+            score = (*score[:-2], score[-2] - is_own, score[-1] - is_own)
         return (*branches, *score)
 
     @cached_property
@@ -317,13 +317,13 @@ class GroupView:
 
         ``own`` is added at the end if it is no longer among the best.
         """
-        without = own if counted else None
-        levels, order = self.levels(without), self.order
-        if without is not None and self.group.levels:  # one task less in a branch changes all ranks
-            order = sorted((self.rank(i, without, levels), i.index) for i in self.fitting)
+        vacated = own if counted else None
+        levels, order = self.levels(vacated), self.order
+        if vacated is not None and self.group.levels:  # one task less in a branch changes all ranks
+            order = sorted((self.rank(i, vacated, levels), i.index) for i in self.fitting)
         best, place = [index for _, index in order[: RANKED + 1]], 0
         if own is not None:  # without the task, only its rank changes; or it was not listed
-            place = bisect_left(order, (self.rank(own, without, levels), own.index))
+            place = bisect_left(order, (self.rank(own, vacated, levels), own.index))
             best = [index for index in best if index != own.index]
             best.insert(place, own.index)
         rows = []
@@ -331,7 +331,7 @@ class GroupView:
             info = self.scheduler.nodes[index]
             if info is None or (number > RANKED and info is not own):
                 continue
-            shown = self.candidate(info, without, levels)
+            shown = self.candidate(info, vacated, levels)
             at = place + 1 if info is own else number
             rows.append(attrs.evolve(shown, chosen=info is own, place=at))
         return tuple(rows)

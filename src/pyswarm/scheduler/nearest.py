@@ -1,7 +1,7 @@
 """Suggests the nearest valid form of a rejected constraint.
 
-Each rule corrects one common mistake: another language's operator, quotes, a singular. It is tried
-alone, then after all rules before it. The first valid result is the advice.
+Each rule corrects one common mistake, such as another language's operator or needless quotes. A
+rule is tried alone, and then combined with all earlier rules. The first valid result is suggested.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ _RULES: tuple[tuple[re.Pattern[str], str], ...] = tuple(
 
 def nearest(text: str, accepts: Callable[[str], bool]) -> str:
     """Return a valid form close to ``text``; "" if none is found."""
-    several = text
+    combined = text
     for pattern, replacement in _RULES:
         alone = pattern.sub(replacement, text)
         if alone != text and accepts(alone):
             return alone.strip()
-        rewritten = pattern.sub(replacement, several)
-        if rewritten != several:
-            several = rewritten
-            if accepts(several):
-                return several.strip()
+        rewritten = pattern.sub(replacement, combined)
+        if rewritten != combined:
+            combined = rewritten
+            if accepts(combined):
+                return combined.strip()
     return ""

@@ -32,7 +32,7 @@ def on_neighbours(constraints: tuple[str, ...]) -> tuple[Constraint, ...]:
 
 @attrs.frozen
 class NeighbourNames:
-    """The names of the other services with tasks on a node, as one service calls them."""
+    """The names of the other services with tasks on a node, as one service refers to them."""
 
     active: tuple[str, ...]
     present: tuple[str, ...]
@@ -40,7 +40,8 @@ class NeighbourNames:
 
 @attrs.frozen
 class ConstrainedService:
-    """A service with constraints on neighbours, or named in theirs. ``stack`` is "" without one."""
+    """A service that has constraints on neighbours, or that another service's constraints name.
+    ``stack`` is empty if the service is in no stack."""
 
     service_id: str
     name: str
@@ -54,7 +55,7 @@ class ConstrainedService:
         return cls(task.service_id, name, stack, task.spec.placement.constraints)
 
     def calls(self, name: str) -> Iterator[str]:
-        """Yield the names by which constraints of this service may call the service ``name``."""
+        """Yield the names by which this service's constraints may refer to the service ``name``."""
         yield name
         if self.stack and name.startswith(f"{self.stack}_"):
             yield name.removeprefix(f"{self.stack}_")

@@ -210,9 +210,10 @@ class GroupPlacement(Rankings):
         return self._filter_reads.scope > scope or self._strategy_reads.scope > max(scope, 1)
 
     def _place_one(self, group: TaskGroup, decisions: list[Decision]) -> bool:
-        """Place a group of one ordinary task; False, with nothing done, if it needs :meth:`_place`.
+        """Place a group of one ordinary task, or return False if it needs :meth:`_place`.
 
-        The result is the same in a third of the time, which matters with many services of one task.
+        This fast path gives the same result in a third of the time, which matters with many
+        services of one task.
         """
         key, shape = group.key, group.shape
         if not self.spreads or group.levels or key in self.views:
@@ -292,17 +293,17 @@ class GroupPlacement(Rankings):
 
     def _scored_pool(self, group: TaskGroup) -> ScoredPool:
         shape = group.shape
-        tells_twins_apart = bool(
+        scores_every_node = bool(
             self._has_plugins
             or group.max_replicas
             or shape.node_constraints
             or shape.party
             or shape.needs.ports
         )
-        key = (shape, tells_twins_apart, self._demand())
-        twins = None if tells_twins_apart else self.twins
+        key = (shape, scores_every_node, self._demand())
+        equivalents = None if scores_every_node else self.equivalents
         pool = self.scored.pop(key, None) or ScoredPool(
-            self.nodes, shape, self.guarded_strategy, twins
+            self.nodes, shape, self.guarded_strategy, equivalents
         )
         self.scored[key] = pool  # move it to the end: the dict is in order of use
         return pool
@@ -346,8 +347,8 @@ class GroupPlacement(Rankings):
     def _from_pool(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> tuple[int, bool]:
-        """Place tasks on nodes without tasks of the service; returns how many, and False if the
-        service needs its own pool for the rest."""
+        """Place tasks on nodes that have no tasks of the service. Return how many were placed, and
+        whether that is final; if not, the service needs its own pool for the rest."""
         shape = group.shape
         pool, counts = self._pool(shape), group.counts
         heap = pool.heap

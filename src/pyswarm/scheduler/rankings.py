@@ -6,6 +6,7 @@ from collections.abc import Hashable, Iterable, Sequence
 
 from pyswarm.model.objects import Node
 from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.equivalence import EquivalentNodes
 from pyswarm.scheduler.filters import Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
@@ -15,7 +16,6 @@ from pyswarm.scheduler.shape import FITS, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import Tree
-from pyswarm.scheduler.twins import Twins
 
 POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
 POOL_ENTRIES_PER_NODE = 8
@@ -49,11 +49,11 @@ class Rankings(ClusterState):
         self.last_pool: Pool | None = None
         self.views: dict[GroupKey, ServicePool | Tree] = {}
         self.scored: dict[tuple[Shape, bool, Hashable], ScoredPool] = {}
-        """By shape, whether the pool has one of each set of twins, and the demand it is for."""
-        self.twins: Twins = Twins()
+        """By shape, whether the pool scores every node, and the demand that it is for."""
+        self.equivalents: EquivalentNodes = EquivalentNodes()
         self._exclusions: dict[Hashable, Exclusions] = {}
         self._nodes_changed = ChangeLog()
-        self._evictions_skipped = 0
+        self._trims_to_skip = 0
 
     def upsert_node(self, node: Node) -> None:
         super().upsert_node(node)
@@ -156,14 +156,14 @@ class Rankings(ClusterState):
         if not trees:
             del self.trees[service_id]
 
-    def _evict(self) -> None:
+    def _trim_rankings(self) -> None:
         """Drop the least recently used rankings if they take too much memory."""
-        if self._evictions_skipped > 0:
-            self._evictions_skipped -= 1
+        if self._trims_to_skip > 0:
+            self._trims_to_skip -= 1
             return
         # Measuring takes time in proportion to the number of rankings, so many are measured rarely.
         rankings = len(self.pools) + len(self.scored) + len(self.views)
-        self._evictions_skipped = rankings // RANKINGS_PER_SKIP
+        self._trims_to_skip = rankings // RANKINGS_PER_SKIP
         wanted = min(POOLS_WANTED * len(self.by_id), POOLS_WANTED_ENTRIES_MAX)
         budget = max(POOL_ENTRIES_MIN, wanted, POOL_ENTRIES_PER_NODE * len(self.by_id))
         pools = sum(pool.members + 1 for pool in self.pools.values())

@@ -75,7 +75,7 @@ def rebalance(
         for criterion in range(depth + 2):
             for task in _candidates(scheduler, list(staying.values()), criterion, depth):
                 last = criterion if criterion < depth else BY_SERVICE + criterion - depth
-                if (move := _better_place(scheduler, task, now, last)) is not None:
+                if (move := _find_move(scheduler, task, now, last)) is not None:
                     found.setdefault(task.service_id, []).append(move)
                     del staying[task.id]
         if len(staying) == before:
@@ -141,7 +141,7 @@ def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
     return sorted(tasks, key=lambda task: keys[task.id], reverse=True)
 
 
-def _better_place(scheduler: Scheduler, task: Task, now: float, last: int) -> Move | None:
+def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move | None:
     """Place one task again and return its move; None if no other node is better by the criteria up
     to ``last``."""
     info = scheduler.by_id[task.node_id]
@@ -167,9 +167,9 @@ def _advantage(
     """Return the first criterion by which ``there`` is better than ``here`` for a task on neither,
     and a description of it; that is "" if it is not better."""
     group = scheduler.group_of(task)
-    rejecter = scheduler.rejected_by(here, group)
-    if rejecter is not None:
-        return 0, rejecter.missing(here, group)
+    rejecting_filter = scheduler.rejected_by(here, group)
+    if rejecting_filter is not None:
+        return 0, rejecting_filter.missing(here, group)
     view = GroupView(scheduler, group)
     levels = view.levels(None)
     if view.rank(there, None, levels) >= view.rank(here, None, levels):

@@ -1,4 +1,4 @@
-"""The saved form of a scheduler: what it was told and has decided, without its caches.
+"""The saved form of a scheduler: its inputs and decisions, without its caches.
 
 Loading reports the same objects to an empty scheduler, as a new leader does, so it decides like the
 original. Nodes keep their order, because that breaks ties.

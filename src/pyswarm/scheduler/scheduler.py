@@ -134,7 +134,7 @@ class Scheduler(Contention):
         decisions: list[Decision] = []
         for node_id in self.failures.expire(now):
             self.improve(node_id)
-        self._end(decisions, limit)
+        self._shut_down_waiting(decisions, limit)
         self._lowest_placed = None
         self._refused.clear()
         self.regroup_changed()
@@ -146,15 +146,15 @@ class Scheduler(Contention):
                 break
         if self.reservations.owners:
             self.reservations.update_nodes()
-        self._give_reasons(decisions, limit)
-        self._evict()
+        self._write_reasons(decisions, limit)
+        self._trim_rankings()
         self._drop_outdated_answers()
         if self._has_rewritten:
             self._has_rewritten = False
             return _merged(decisions)
         return decisions
 
-    def _end(self, decisions: list[Decision], limit: int) -> None:
+    def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self.to_shut_down.values())[: max(0, limit - len(decisions))]:
             new = replace(task, state=TaskState.SHUTDOWN, err="", status_at=self.now)
             decisions.append(Decision(task, new))
@@ -185,7 +185,7 @@ class Scheduler(Contention):
                     self.make_due(self.waiting[task.id])
                 else:
                     self.preassigned_due[task.id] = None
-            self._lines.clear()
+            self._first_jobs.clear()
             self._wake_pending(is_repeated)
         elif not reservations.reserved:
             reservations.must_renew, self._last_reserved = False, None
@@ -219,8 +219,8 @@ class Scheduler(Contention):
                 self.make_due(keeper)
         for info in freed if self.preassigned else ():
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
-        is_party_due = (one.shape.needs.party for one in self.due.values())
-        if self.on_neighbours and (self.preassigned_due or any(is_party_due)):
+        depends_on_neighbours = (one.shape.needs.party for one in self.due.values())
+        if self.on_neighbours and (self.preassigned_due or any(depends_on_neighbours)):
             self._wake_neighbours()
         self._enqueue()
         return freed
@@ -370,7 +370,7 @@ class Scheduler(Contention):
 
     # Pending groups
 
-    def _give_reasons(self, decisions: list[Decision], limit: int) -> None:
+    def _write_reasons(self, decisions: list[Decision], limit: int) -> None:
         """Write the reasons of pending tasks, where they have changed."""
         freed_end = self.freed.end
         for pending in self.pending.values():

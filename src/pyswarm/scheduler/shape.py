@@ -35,7 +35,7 @@ NodeTest = Callable[[NodeInfo], bool]
 
 @attrs.frozen
 class PluginNeed:
-    """A plugin by type and name. ``lenient``: a node that lists no plugin of this type passes."""
+    """A required plugin. If ``lenient``, a node that lists no plugin of this type passes."""
 
     type: str
     name: str
@@ -46,8 +46,8 @@ class PluginNeed:
 
 
 class TunnelNeed(PluginNeed):
-    """A kernel that encrypts traffic between hosts. Nodes that connect networks outside the kernel,
-    or do not report how, pass."""
+    """The need for WireGuard in the kernel, which encrypts traffic between hosts. A node passes if
+    it implements overlay networks outside the kernel, or does not report how it implements them."""
 
     def __str__(self) -> str:
         return "WireGuard in its kernel, for encrypted networks"
@@ -68,7 +68,8 @@ class Needs:
     generic: tuple[GenericResource, ...] = ()
     ports: tuple[Port, ...] = ()
     party: ConstrainedService | None = None
-    """The service, if it has constraints on neighbours or is named in theirs."""
+    """The task's service, if it is a party to a constraint on neighbours: it has one, or another
+    service's constraint names it."""
     tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
 
 

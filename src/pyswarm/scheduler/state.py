@@ -55,28 +55,29 @@ class ClusterState:
         self.nodes: list[NodeInfo | None] = []
         self.by_id: dict[str, NodeInfo] = {}
         self.named: dict[tuple[str, str], dict[int, None]] = {}
+        """Node indexes by id, host name and address, each as a constraint's key and value."""
         self.classes: dict[ClassKey, int] = {}
         self.members: dict[int, dict[int, None]] = {}
         """The indexes of the nodes in each class; empty classes are deleted."""
-        self.classes_made: int = 0
+        self.classes_made: int = 0  # also the id of the next new class
         self.layout: int = 0  # grows when a node is added, removed or changes its class
         self.tasks: dict[str, Task] = {}  # every task from ASSIGNED to RUNNING, as last seen
         self.orphans: dict[str, dict[str, Task]] = {}
-        """Those of ``tasks`` whose node is unknown, by node id."""
+        """The ``tasks`` whose node is unknown, by node id."""
         self.services: dict[str, dict[int, int]] = {}
+        """The number of active tasks, by service id and node index."""
         self.trees: dict[str, list[Tree]] = {}
-        self.plain: Shape = Shape(
-            NO_NEEDS
-        )  # the shape of tasks without any needs, which most tasks have
+        self.plain: Shape = Shape(NO_NEEDS)
+        """The shape of tasks without any needs, which most tasks have."""
         self.shapes: dict[Needs, Shape] = {}
         self._shapes_size = 0  # in kilobytes, of the shapes added since the last trim
         self._neighbours_kept = 0  # entries of `on_neighbours` after the last trim
         self.on_neighbours: dict[tuple[str, ...], None] = {}
         """The constraints of tasks that refer to neighbours; few services have any."""
         self.drivers: dict[str, tuple[PluginNeed, ...]] = {}
-        self.waiting: dict[str, TaskGroup] = {}
+        self.waiting: dict[str, TaskGroup] = {}  # the group of each waiting task, by task id
         self.groups: dict[GroupKey, TaskGroup] = {}
-        self.due: dict[GroupKey, TaskGroup] = {}
+        self.due: dict[GroupKey, TaskGroup] = {}  # the groups that need a decision
         self.fresh: list[TaskGroup] = []
         """Groups that became due, or older, since the queue was last sorted."""
         self.preassigned: dict[str, Task] = {}
@@ -101,9 +102,9 @@ class ClusterState:
         self.stopping: dict[str, None] = {}  # the tasks on nodes that are being shut down
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
         self.ended_jobs: list[str] = []
-        """The services of those that have left their nodes since the last decision."""
+        """The service of each task in ``jobs`` that has left its node since the last decision."""
         self.latest_arrival: float = -inf
-        """No other task that holds any has a slot that asked for room later than this."""
+        """The latest time at which a slot that holds room asked for it, not counting jobs."""
         self._priorities: Counter[int] = Counter()  # the services with each priority but 0
         self._changed_policies: dict[str, None] = {}  # services whose groups may be out of date
 
@@ -167,7 +168,8 @@ class ClusterState:
         return self.policies.get(service_id, NO_POLICY)
 
     def can_evict(self, task: Task) -> bool:
-        """Return whether a task can go elsewhere. That of a global service or job cannot."""
+        """Return whether a task can move to another node. Tasks of global services and global jobs
+        cannot."""
         if task.job_iteration is None:
             return task.slot > 0
         return task.service_id not in self.global_jobs  # the slots of a job count from 0
@@ -220,7 +222,7 @@ class ClusterState:
             self.nodes.append(info)
             self.by_id[node.id] = info
             self.layout += 1
-            self._name(info)
+            self._index_names(info)
             for task in self.orphans.pop(node.id, {}).values():
                 self.count(info, task)
             self._regroup_sticky()
@@ -228,9 +230,9 @@ class ClusterState:
             if info.class_id != class_id:
                 self.layout += 1
                 self._leave_class(info)
-            self._unname(info)
+            self._unindex_names(info)
             info.set_node(node, class_id)
-            self._name(info)
+            self._index_names(info)
         self.touch_freed(info)
         self.touch_altered(info)
 
@@ -245,7 +247,7 @@ class ClusterState:
         for task in list(info.tasks.values()):
             self._uncount(info, task)
             self.orphans.setdefault(node_id, {})[task.id] = task
-        self._unname(info)
+        self._unindex_names(info)
         self._leave_class(info)
         self.touch_freed(info)
         self.touch_altered(info)
@@ -285,11 +287,11 @@ class ClusterState:
             ("node.ip", address),
         )
 
-    def _name(self, info: NodeInfo) -> None:
+    def _index_names(self, info: NodeInfo) -> None:
         for key in self._names(info):
             self.named.setdefault(key, {})[info.index] = None
 
-    def _unname(self, info: NodeInfo) -> None:
+    def _unindex_names(self, info: NodeInfo) -> None:
         for key in self._names(info):
             holders = self.named[key]
             del holders[info.index]
@@ -343,7 +345,7 @@ class ClusterState:
         if task.failures and task.id not in self.failures.by_task:
             self.failures.record(task)
         if old is not None:
-            if self._same_place(old, task):
+            if self._holds_same_room(old, task):
                 self.tasks[task.id] = task
                 info = self.by_id.get(task.node_id)
                 held = self.orphans[task.node_id] if info is None else info.tasks
@@ -391,7 +393,7 @@ class ClusterState:
             self.touch_freed(info)
 
     @staticmethod
-    def _same_place(old: Task, new: Task) -> bool:
+    def _holds_same_room(old: Task, new: Task) -> bool:
         """Return whether both versions of a task hold the same resources on the same node."""
         return (
             ASSIGNED <= new.state <= RUNNING
@@ -587,7 +589,7 @@ class ClusterState:
         )
 
     def _leave(self, task_id: str) -> None:
-        """Remove a task from those that wait for a decision."""
+        """Stop treating a task as one that waits for a decision."""
         self.to_shut_down.pop(task_id, None)
         if task_id in self.waiting:
             self._leave_group(task_id)
@@ -632,7 +634,7 @@ class ClusterState:
         if needs.constraints:
             self._note_neighbours(task)
         if self.on_neighbours:
-            needs = self._with_party(task, needs)
+            needs = self._with_neighbour_rules(task, needs)
         if needs is NO_NEEDS:
             return self.plain
         shape = self.shapes.get(needs)
@@ -670,7 +672,7 @@ class ClusterState:
             return needs
         return attrs.evolve(needs, constraints=needs.constraints + pinned, tolerations=tolerations)
 
-    def _with_party(self, task: Task, needs: Needs) -> Needs:
+    def _with_neighbour_rules(self, task: Task, needs: Needs) -> Needs:
         """Add the service to the needs if it constrains neighbours or is named by them."""
         name = task.service_name or task.service_id
         if on_neighbours(needs.constraints) or any(

@@ -32,12 +32,12 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import UNIT
 from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.equivalence import EquivalentNodes
 from pyswarm.scheduler.filters import check_interface
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import SLACK
 from pyswarm.scheduler.shape import FITS, Shape
-from pyswarm.scheduler.twins import Twins
 
 Score = tuple[float, ...]
 
@@ -214,17 +214,17 @@ class ScoredPool:
 
     It is a heap: an entry is valid while it equals the node's score in ``scores``. A full node is
     removed; the change log brings it back when its load or the node itself changes. With
-    ``twins``, the pool has only the first node of each set of twins, and follows their log.
+    ``equivalents``, the pool has only the first node of each set of equivalent nodes.
     """
 
-    __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position", "twins")
+    __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position", "equivalents")
 
     def __init__(
         self,
         nodes: Sequence[NodeInfo | None],
         shape: Shape,
         strategy: Strategy,
-        twins: Twins | None = None,
+        equivalents: EquivalentNodes | None = None,
     ) -> None:
         self.nodes: Sequence[NodeInfo | None] = nodes
         self.shape: Shape = shape
@@ -232,19 +232,19 @@ class ScoredPool:
         self.heap: list[tuple[Score, int]] = []
         self.scores: dict[int, Score] = {}
         self.position: int = -1
-        self.twins: Twins | None = twins
+        self.equivalents: EquivalentNodes | None = equivalents
 
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
         """Score the nodes that changed again, or all nodes if entries were dropped."""
-        if self.twins is not None:
-            self.twins.catch_up(self.nodes, changes)
-            changes = self.twins.changes
+        if self.equivalents is not None:
+            self.equivalents.catch_up(self.nodes, changes)
+            changes = self.equivalents.changes
         if self.position == changes.end:
             return
         changed: Iterable[int] | None = changes.since(self.position)
         self.position = changes.end
         shape, needs = self.shape, self.shape.needs
-        candidates = None if self.twins is None else self.twins.candidates(needs)
+        candidates = None if self.equivalents is None else self.equivalents.candidates(needs)
         if changed is None:
             self.heap, self.scores = [], {}
             changed = range(len(self.nodes)) if candidates is None else candidates

@@ -35,7 +35,7 @@ class Branch:
 
     def __init__(self, order: int, pool: ServicePool | None) -> None:
         self.tasks: int = 0
-        # As ranks are distinct, it only keeps heaps from comparing branches.
+        # A unique number, so that heaps never have to compare Branch objects.
         self.order: int = order
         self.children: dict[str, Branch] = {}
         self.heap: list[tuple[Key, int, Branch]] = []

@@ -5,7 +5,7 @@ holds whole units or a share of one unit. A share goes to the fullest unit that 
 which keeps as many units as possible whole.
 
 A task may hold counted units without their names: an earlier release assigned it, or the node has
-too many units to name. It then takes away from the number of whole units, but from no certain one.
+too many units to name. It then reduces the number of free units, without holding a particular one.
 """
 
 from __future__ import annotations

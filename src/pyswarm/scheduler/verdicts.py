@@ -49,10 +49,10 @@ class Verdicts:
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int) -> bool:
-        """Update the verdicts on nodes that changed; returns whether a reason may have changed.
+        """Update the verdicts on nodes that changed; return whether a reason may have changed.
 
-        It may if a verdict differs, or if a node that passes has changed, as custom filters then
-        decide about it. ``freed`` is the end of the log of nodes that may have more room.
+        A reason may change if a verdict differs, or if a passing node has changed, because custom
+        filters then decide. ``freed`` is the end of the log of nodes that may have more room.
         """
         if self.position == altered.end:
             return False

@@ -21,7 +21,7 @@ class ClusterView:
         self._nodes = nodes
         self._labels = labels
         self.demand: Demand = Demand(nodes)
-        """What the tasks need together with each generic resource, on average."""
+        """The average CPUs and memory that tasks reserve along with each generic resource."""
 
     @property
     def nodes(self) -> Collection[NodeInfo]:

@@ -1,8 +1,8 @@
-"""Twins: nodes of one class with the same resources and the same load.
+"""Groups equivalent nodes: nodes of one class with the same resources and the same load.
 
-A built-in strategy gives twins the same score, and a tie goes to the node that was known first. So
-only the *first* of each set of twins needs a score. A large swarm has few kinds of nodes, and a
-strategy that packs tasks leaves most nodes either empty or full, so this saves most of the scoring.
+A built-in strategy gives equivalent nodes the same score, and a tie goes to the node that was known
+first. So only the *first* node of each set needs a score. A large swarm has few kinds of nodes, and
+a strategy that packs tasks leaves most nodes either empty or full, so this saves most scoring.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Needs
 
 LOG_FACTOR = 16
-"""The log of twins is this much longer than others. Most of its entries concern nodes that have
+"""The log of first nodes is this much longer than others. Most entries concern nodes that have
 changed again since, so reading a long log is still much cheaper than scoring all nodes again."""
 
 
-def _likeness(info: NodeInfo) -> Hashable:
+def _equivalence_key(info: NodeInfo) -> Hashable:
     offer = info.offer
     return (
         (info.class_id, info.ready, offer.nano_cpus, offer.memory_bytes),
@@ -28,17 +28,17 @@ def _likeness(info: NodeInfo) -> Hashable:
     )
 
 
-class Twins:
-    """The first node of each set of twins, and a log of the changes among these nodes."""
+class EquivalentNodes:
+    """The first node of each set of equivalent nodes, and a log of the changes among them."""
 
-    __slots__ = ("first", "_with_free", "changes", "_sets", "_likenesses", "_position")
+    __slots__ = ("first", "_with_free", "changes", "_sets", "_keys", "_position")
 
     def __init__(self) -> None:
         self.first: dict[int, NodeInfo] = {}
         self._with_free: dict[str, dict[int, NodeInfo]] = {}  # by kind of generic resource
         self.changes: ChangeLog = ChangeLog()
-        self._sets: dict[Hashable, list[int]] = {}  # the indexes of twins, in ascending order
-        self._likenesses: dict[int, Hashable] = {}
+        self._sets: dict[Hashable, list[int]] = {}  # node indexes in ascending order, by key
+        self._keys: dict[int, Hashable] = {}
         self._position = -1
 
     def candidates(self, needs: Needs) -> Mapping[int, NodeInfo]:
@@ -46,35 +46,35 @@ class Twins:
         return self._with_free.get(needs.generic[0].kind, {}) if needs.generic else self.first
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> None:
-        """Move the nodes that changed to their new twins."""
+        """Move the nodes that changed to their new sets."""
         if self._position == load_changed.end:
             return
         changed = load_changed.since(self._position)
         self._position = load_changed.end
         touched: dict[Hashable, None] = {}
         for index in range(len(nodes)) if changed is None else changed:
-            if (old := self._likenesses.pop(index, None)) is not None:
-                twins = self._sets[old]
-                del twins[bisect_left(twins, index)]
+            if (old := self._keys.pop(index, None)) is not None:
+                members = self._sets[old]
+                del members[bisect_left(members, index)]
                 touched[old] = None
                 self._demote(index)
             if (info := nodes[index]) is not None:
-                new = self._likenesses[index] = _likeness(info)
-                twins = self._sets.setdefault(new, [])
-                if twins and index < twins[0]:
-                    self._demote(twins[0])
-                insort(twins, index)
+                new = self._keys[index] = _equivalence_key(info)
+                members = self._sets.setdefault(new, [])
+                if members and index < members[0]:
+                    self._demote(members[0])
+                insort(members, index)
                 touched[new] = None
-        for likeness in touched:
-            if not (twins := self._sets[likeness]):
-                del self._sets[likeness]
-            elif twins[0] not in self.first and (info := nodes[twins[0]]) is not None:
+        for key in touched:
+            if not (members := self._sets[key]):
+                del self._sets[key]
+            elif members[0] not in self.first and (info := nodes[members[0]]) is not None:
                 self.first[info.index] = info
                 for kind, units in info.units.items():
                     if units.largest_share:
                         self._with_free.setdefault(kind, {})[info.index] = info
                 self.changes.append(info.index)
-        self.changes.trim(LOG_FACTOR * len(self._likenesses))
+        self.changes.trim(LOG_FACTOR * len(self._keys))
 
     def _demote(self, index: int) -> None:
         if self.first.pop(index, None) is not None:
