@@ -1,4 +1,5 @@
-"""Assertions about a plan, a fleet or a swarm's what-if, with failures that explain the cause."""
+"""Assertions about a plan, a fleet or the result of ``cluster.plan``, with failures that explain
+the cause."""
 
 from __future__ import annotations
 
@@ -29,16 +30,17 @@ class HasPlacement(Protocol):
 
 
 def _in_every_order(
-    made: Plan | Fleet | HasPlacement,
+    subject: Plan | Fleet | HasPlacement,
     check: Callable[[Plan | Fleet | HasPlacement], None],
     is_proved: Callable[[Bounds], bool],
 ) -> None:
-    """Call ``check``. For a fleet, it must also pass after every other order of events."""
+    """Call ``check``. For a fleet, also call it after every other order of events, unless
+    ``is_proved`` finds that the bounds imply the assertion."""
     __tracebackhide__ = True
-    check(made)
-    if isinstance(made, Fleet | PlanOfSteps) and not made._ignores_timing:
-        step = made._step if isinstance(made, Fleet) else made._last
-        step.check_other_orders(is_proved, lambda outcome: check(made._at(outcome)))
+    check(subject)
+    if isinstance(subject, Fleet | PlanOfSteps) and not subject._ignores_timing:
+        step = subject._step if isinstance(subject, Fleet) else subject._last
+        step.check_other_orders(is_proved, lambda outcome: check(subject._at(outcome)))
 
 
 def assert_placed(
@@ -48,23 +50,29 @@ def assert_placed(
     *,
     on: Where | None = None,
 ) -> None:
-    """Assert that tasks of ``service`` are placed: ``tasks`` of them, or all wanted ones. This
-    fails if an update of the service does not complete.
+    """Assert that tasks of ``service`` are placed: exactly ``tasks`` of them, or by default all.
+    This fails if an update of the service does not complete.
 
-    ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``). With
-    it every task must be there, or, if ``tasks`` is given, exactly that number.
+    ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``).
+    Every task must then be on those nodes or, if ``tasks`` is given, exactly that number of tasks.
     """
     __tracebackhide__ = True
     where = on if on is None or isinstance(on, str | Mapping) else list(on)
 
     def is_proved(bounds: Bounds) -> bool:
-        if (one := bounds.services.get(service)) is None:
+        if (service_bounds := bounds.services.get(service)) is None:
             return False
         if where is None:
-            return one.is_complete if tasks is None else one.least == one.most
+            return (
+                service_bounds.is_complete
+                if tasks is None
+                else service_bounds.least == service_bounds.most
+            )
         nodes = {node.id for node in select(list(bounds.store.nodes()), where)}
         if tasks is None:
-            return one.is_complete and _has_exactly(bounds, service, bounds.valid - nodes, 0)
+            return service_bounds.is_complete and _has_exactly(
+                bounds, service, bounds.valid - nodes, 0
+            )
         return _has_exactly(bounds, service, nodes, tasks)
 
     check = partial(_check_placed, service=service, tasks=tasks, on=where)
@@ -79,87 +87,100 @@ def _has_exactly(bounds: Bounds, service: str, nodes: Collection[str], tasks: in
 
 
 def _check_placed(
-    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None, on: Where | None
+    subject: Plan | Fleet | HasPlacement, service: str, tasks: int | None, on: Where | None
 ) -> None:
     __tracebackhide__ = True
-    answer = plan_of(made)
-    counts = answer.counts(service)
+    plan = plan_of(subject)
+    counts = plan.counts(service)
     total = sum(counts.values())
-    there = [] if on is None else _names(answer, on)
-    _check_update(made, service)
-    waiting = sum(pending.service == service for pending in answer.pending)
-    missing = max(waiting, getattr(made, "missing", {}).get(service, 0))
+    node_names = [] if on is None else _node_names(plan, on)
+    _check_update(subject, service)
+    waiting = sum(pending.service == service for pending in plan.pending)
+    missing = max(waiting, getattr(subject, "missing", {}).get(service, 0))
     rest = f"{waiting} wait" if missing == waiting else f"{missing} are missing"
     if on is None:
         if total != tasks if tasks is not None else (missing or not total):
             wanted = "all" if tasks is None else str(tasks)
-            _fail(answer, service, f"expected {wanted} placed, {total} are and {rest}")
+            _fail(plan, service, f"expected {wanted} placed, {total} are and {rest}")
         return
-    number = sum(counts[name] for name in there)
+    number = sum(counts[name] for name in node_names)
     where = describe(on)
     if tasks is not None and number != tasks:
-        _fail(answer, service, f"expected {tasks} on {where}, found {number} of {total}", there)
+        _fail(plan, service, f"expected {tasks} on {where}, found {number} of {total}", node_names)
     if tasks is None and (number != total or missing or not total):
         text = f"expected all on {where}, found {number} of {total}, and {rest}"
-        _fail(answer, service, text, there)
+        _fail(plan, service, text, node_names)
 
 
 def assert_pending(
     made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
 ) -> None:
-    """Assert that tasks of ``service`` wait, with ``because`` in each reason."""
+    """Assert that tasks of ``service`` are pending: exactly ``tasks``, or by default at least one.
+    The reason of each pending task must contain ``because``."""
     __tracebackhide__ = True
 
     def is_proved(bounds: Bounds) -> bool:
-        if (one := bounds.services.get(service)) is None or one.has_gaps:
+        if (service_bounds := bounds.services.get(service)) is None or service_bounds.has_gaps:
             return False
-        has_count = one.most < one.wanted if tasks is None else one.least == one.most
-        return has_count and (not because or one.is_complete or bounds.has_one_reason(service))
+        has_count = (
+            service_bounds.most < service_bounds.wanted
+            if tasks is None
+            else service_bounds.least == service_bounds.most
+        )
+        return has_count and (
+            not because or service_bounds.is_complete or bounds.has_one_reason(service)
+        )
 
     check = partial(_check_pending, service=service, tasks=tasks, because=because)
     _in_every_order(made, check, is_proved)
 
 
 def _check_pending(
-    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None, because: str
+    subject: Plan | Fleet | HasPlacement, service: str, tasks: int | None, because: str
 ) -> None:
     __tracebackhide__ = True
-    answer = plan_of(made)
-    answer.counts(service)
-    reasons = [pending.reason for pending in answer.pending if pending.service == service]
+    plan = plan_of(subject)
+    plan.counts(service)
+    reasons = [pending.reason for pending in plan.pending if pending.service == service]
     if len(reasons) != tasks if tasks is not None else not reasons:
         wanted = "some" if tasks is None else str(tasks)
-        _fail(answer, service, f"expected {wanted} to wait, {len(reasons)} do")
+        _fail(plan, service, f"expected {wanted} to wait, {len(reasons)} do")
     if any(because not in reason for reason in reasons):
-        _fail(answer, service, f"expected them to wait because of {because!r}")
+        _fail(plan, service, f"expected them to wait because of {because!r}")
 
 
 def assert_spread(
     made: Plan | Fleet | HasPlacement, service: str, over: str = "", *, within: int = 1
 ) -> None:
     """Assert that tasks of ``service`` are spread evenly over a label's values, or over nodes. The
-    fullest may have ``within`` tasks more than the emptiest.
+    fullest value or node may have at most ``within`` tasks more than the emptiest.
 
-    Only the nodes that the service may use count, and the values that they have. Such a node is
+    Only the nodes that the service may use, and their label values, are compared. Such a node is
     ready and active, is large enough for one task, and passes the constraints and all other
     filters. A node that is merely full does count.
     """
     __tracebackhide__ = True
 
     def is_proved(bounds: Bounds) -> bool:
-        one = bounds.services.get(service)
-        if one is None or not one.least or (template := bounds.template(one)) is None:
+        service_bounds = bounds.services.get(service)
+        if (
+            service_bounds is None
+            or not service_bounds.least
+            or (template := bounds.template(service_bounds)) is None
+        ):
             return False
         infos = bounds.scheduler.by_id
         values = label_values([info.node for info in infos.values()], over) if over else {}
         parts: dict[str, set[str]] = {}
         for id in infos:
             parts.setdefault(values.get(id, id), set()).add(id)
-        usable = template.nodes | {id for id in one.nodes if infos[id].ready}
+        usable = template.nodes | {id for id in service_bounds.possible_nodes if infos[id].ready}
         balance = balance_of(bounds)
         counts = [balance.count(service, ids) for ids in parts.values() if ids & usable]
         # With constraints on neighbours, no node may be usable in the end.
-        if not counts or (template.group.shape.party and not one.nodes <= template.nodes):
+        if not counts or (
+            template.group.shape.party and not service_bounds.possible_nodes <= template.nodes
+        ):
             return False
         return len(counts) == 1 or max(n for _, n in counts) - min(n for n, _ in counts) <= within
 
@@ -168,46 +189,48 @@ def assert_spread(
     )
 
 
-def _check_spread(made: Plan | Fleet | HasPlacement, service: str, over: str, within: int) -> None:
+def _check_spread(
+    subject: Plan | Fleet | HasPlacement, service: str, over: str, within: int
+) -> None:
     __tracebackhide__ = True
-    answer = plan_of(made)
-    counts = answer.by_label(service, over) if over else answer.counts(service)
-    _check_update(made, service)
-    task = answer.sample(service)
+    plan = plan_of(subject)
+    counts = plan.by_label(service, over) if over else plan.counts(service)
+    _check_update(subject, service)
+    task = plan.sample(service)
     if task is None or not any(counts.values()):
-        _fail(answer, service, "expected tasks, found none")
-    infos = answer.scheduler.by_id.values()
+        _fail(plan, service, "expected tasks, found none")
+    infos = plan.scheduler.by_id.values()
     values = label_values([info.node for info in infos], over) if over else {}
-    usable = _usable_nodes(answer, task)
-    keys = dict.fromkeys(values[info.id] if over else answer.name_of(info) for info in usable)
+    usable = _usable_nodes(plan, task)
+    keys = dict.fromkeys(values[info.id] if over else plan.name_of(info) for info in usable)
     numbers = [counts[key] for key in keys]
     if not numbers or max(numbers) - min(numbers) > within:
         shown = ", ".join(f"{key or '(none)'}: {counts[key]}" for key in keys) or "no usable node"
         unit = over or "nodes"
-        _fail(answer, service, f"expected to be even over {unit} (within {within}), found {shown}")
+        _fail(plan, service, f"expected to be even over {unit} (within {within}), found {shown}")
 
 
 def plan_of(made: Plan | Fleet | HasPlacement) -> Plan:
-    """Return a plan itself, or that of a fleet or of a swarm's what-if."""
+    """Return the plan of a fleet or of a result of ``cluster.plan``. A plan is returned as is."""
     if isinstance(made, Plan):
         return made
     if isinstance(made, Fleet):
         return made.plan
-    found = getattr(made, "placement", None)
-    if not isinstance(found, Plan):
+    plan = getattr(made, "placement", None)
+    if not isinstance(plan, Plan):
         raise InvalidArgument(f"neither a plan nor a fleet: {type(made).__name__}")
-    return found
+    return plan
 
 
-def _check_update(made: Plan | Fleet | HasPlacement, service: str) -> None:
+def _check_update(subject: Plan | Fleet | HasPlacement, service: str) -> None:
     """Fail if the counts include tasks of an older spec, because the update does not complete."""
     __tracebackhide__ = True
-    if problem := getattr(made, "unfinished_updates", {}).get(service):
-        _fail(plan_of(made), service, problem)
+    if problem := getattr(subject, "unfinished_updates", {}).get(service):
+        _fail(plan_of(subject), service, problem)
 
 
-def _usable_nodes(answer: Plan, task: Task) -> list[NodeInfo]:
-    scheduler = answer.scheduler
+def _usable_nodes(plan: Plan, task: Task) -> list[NodeInfo]:
+    scheduler = plan.scheduler
     is_sticky = scheduler.policy(task.service_id).is_sticky
     group = scheduler.group_of(replace(task, slot=0) if is_sticky else task)
 
@@ -215,7 +238,7 @@ def _usable_nodes(answer: Plan, task: Task) -> list[NodeInfo]:
         if group.count_on(info):
             return info.ready
         filters = scheduler.guarded_filters
-        return _could_run(info, group) and all(one.check(info, group) for one in filters)
+        return _could_run(info, group) and all(plugin.check(info, group) for plugin in filters)
 
     return list(filter(is_usable, scheduler.by_id.values()))
 
@@ -225,40 +248,40 @@ def _could_run(info: NodeInfo, group: TaskGroup) -> bool:
     return shape.admits(info) and shape.has_room(empty) and shape.neighbours_fit(info)
 
 
-def _names(answer: Plan, on: Where) -> list[str]:
-    infos = answer.scheduler.by_id
-    found = select([info.node for info in infos.values()], on)
-    if not found:
+def _node_names(plan: Plan, on: Where) -> list[str]:
+    infos = plan.scheduler.by_id
+    selected = select([info.node for info in infos.values()], on)
+    if not selected:
         raise InvalidArgument("the list of nodes is empty, so the assertion would check nothing")
-    return [answer.name_of(infos[node.id]) for node in found]
+    return [plan.name_of(infos[node.id]) for node in selected]
 
 
-def _fail(answer: Plan, service: str, what: str, there: Sequence[str] = ()) -> NoReturn:
+def _fail(plan: Plan, service: str, problem: str, node_names: Sequence[str] = ()) -> NoReturn:
     """Fail with the expectation, the reason, and the plan."""
     __tracebackhide__ = True
-    lines = [f"{service}: {what}"]
-    if why := answer.explain(service):
+    lines = [f"{service}: {problem}"]
+    if why := plan.explain(service):
         lines += ["", why]
-    if there:
-        lines += ["", *_why_not(answer, service, there)]
-    raise AssertionError("\n".join([*lines, "", str(answer)]))
+    if node_names:
+        lines += ["", *_explain_nodes(plan, service, node_names)]
+    raise AssertionError("\n".join([*lines, "", str(plan)]))
 
 
-def _why_not(answer: Plan, service: str, there: Sequence[str]) -> list[str]:
+def _explain_nodes(plan: Plan, service: str, node_names: Sequence[str]) -> list[str]:
     """Explain why each of these nodes accepts or refuses one more task of the service."""
-    task = answer.sample(service)
+    task = plan.sample(service)
     if task is None:
         return []
     rejected = {
         node.node: f"{name}: {node.missing}"
-        for name, nodes in rejections_of(answer.scheduler, answer.scheduler.group_of(task)).items()
+        for name, nodes in rejections_of(plan.scheduler, plan.scheduler.group_of(task)).items()
         for node in nodes
     }
-    infos: dict[str, NodeInfo] = {answer.name_of(i): i for i in answer.scheduler.by_id.values()}
+    infos: dict[str, NodeInfo] = {plan.name_of(i): i for i in plan.scheduler.by_id.values()}
     lines = ["one more task there:"]
-    for name in there[:SHOWN_MAX]:
+    for name in node_names[:SHOWN_MAX]:
         reason = rejected.get(infos[name].name)
         tasks = quantity(infos[name].active_tasks, "task")
         lines.append(f"  {reason}" if reason else f"  {name} could take one; it has {tasks}")
-    more = len(there) - SHOWN_MAX
+    more = len(node_names) - SHOWN_MAX
     return [*lines, f"  and {quantity(more, 'more node')}"] if more > 0 else lines

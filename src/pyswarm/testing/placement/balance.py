@@ -1,15 +1,20 @@
-"""Bounds on how evenly a service is spread that hold after every order of events.
+"""Proves bounds on how evenly a service is spread, which hold after every order of events.
 
-A *branch* is a value of the service's first placement preference. Without preferences, the strategy
-``spread`` treats each node as a branch. Each task goes to a branch with the fewest tasks of the
-service, as long as no branch is full. The branches then fill up level by level in any order.
+The terms *fixed*, *floating* and *demand* are defined in :mod:`~pyswarm.testing.placement.bounds`.
+The proof rests on two properties of the scheduler:
 
-Even if some nodes become full, ``spread`` gives a node one more task than its *cap* only if all
-nodes below the cap are full.
+* A *branch* is the set of nodes that share a value of the service's first placement preference.
+  Without preferences, the strategy ``spread`` treats each node as a branch. As long as no branch is
+  full, each task goes to a branch with the fewest tasks of the service. So in any order, the
+  branches fill up level by level, like connected vessels.
+* A *cap* is an upper bound for the number of a service's tasks on one node. Even if some nodes
+  become full, ``spread`` exceeds the cap on a node only if all nodes below the cap are full.
 
-Whether a branch or node can become full depends on how the other services spread. So at first all
-services are assumed to fill their branches evenly and to have the lowest cap. Each assumption that
-does not follow from the others is weakened. What remains holds by induction over the placements.
+Whether a branch or a node can become full depends on how the other services spread, so the argument
+is circular. It therefore starts by assuming that all services fill their branches evenly and have
+the lowest possible cap. It then weakens each assumption that does not follow from the other
+assumptions, by dropping the branches or raising the cap. The remaining assumptions hold by
+induction over the placements: if they are true before a task is placed, they are true after it.
 """
 
 from __future__ import annotations
@@ -26,12 +31,12 @@ from pyswarm.scheduler.shape import Level
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds
 from pyswarm.testing.placement.headroom import Demand
 
-CAPS_TRIED = 3  # a cap far above the average proves nothing of interest
+CAPS_TRIED = 3  # per service; a cap far above the average proves nothing of interest
 
 
 @attrs.frozen
 class Branch:
-    """Some nodes, and the fewest and most tasks that a service can have on them."""
+    """The nodes of a branch, and the fewest and most tasks that a service can have on them."""
 
     nodes: frozenset[str]
     least: int
@@ -39,48 +44,55 @@ class Branch:
 
 
 class Balance:
-    """The branches and caps that are proved after the change of ``bounds``."""
+    """The branches and caps that are proved for the change that led to ``bounds``.
+
+    ``before`` is the balance before that change, or None if the state is certain.
+    """
 
     def __init__(self, bounds: Bounds, before: Balance | None) -> None:
         self.bounds: Bounds = bounds
         self._branches: dict[str, list[Branch]] = {}
         self._caps: dict[str, int] = {}
-        """No floating task of a service is on a node with more of its tasks than this."""
-        self._demands = {one.group.service_id: one for one in bounds.peak}
+        """By service id: a node that has a floating task of the service has at most this many tasks
+        of the service."""
+        self._demands = {demand.group.service_id: demand for demand in bounds.peak}
         if before is not None:
             self._weaken(self._assume(before))
 
     def _assume(self, before: Balance) -> dict[str, int]:
         """Make the strongest assumptions. Return the services for which the change may place
         tasks, each with the highest cap that is worth trying."""
-        bounds, changed = self.bounds, {}
-        for id, one in bounds.services.items():
-            if not one.floating or one.is_disrupted or not one.is_complete:
+        bounds, highest_caps = self.bounds, {}
+        for id, service in bounds.services.items():
+            if not service.floating or service.is_disrupted or not service.is_complete:
                 continue
             old = before.bounds.services.get(id)
-            if _is_unchanged(one, bounds, before):
+            if _is_unchanged(service, bounds, before):
                 self._branches[id] = [
                     attrs.evolve(branch, nodes=branch.nodes & bounds.valid)
                     for branch in before._branches.get(id, ())
                 ]
                 self._caps |= {id: before._caps[id]} if id in before._caps else {}
-            elif _follows_its_preferences(one, old) and (template := bounds.template(one)):
-                self._branches[id] = self._filled(one, before)
+            elif _follows_its_preferences(service, old) and (template := bounds.template(service)):
+                self._branches[id] = self._even_branches(service, before)
                 has_cap = old is None or not old.floating or id in before._caps
-                if has_cap and bounds.scheduler.spreads and not one.policy.affinities:
-                    average = -(-one.wanted // max(len(template.nodes), 1))
-                    were_fixed = before.bounds.scheduler.counts_of(id) if one.is_updated else {}
+                if has_cap and bounds.scheduler.spreads and not service.policy.affinities:
+                    average = -(-service.wanted // max(len(template.nodes), 1))
+                    were_fixed = before.bounds.scheduler.counts_of(id) if service.is_updated else {}
                     self._caps[id] = max(average, before._caps.get(id, 0), *were_fixed.values())
-                changed[id] = self._caps.get(id, 0) + CAPS_TRIED - 1
-        return changed
+                highest_caps[id] = self._caps.get(id, 0) + CAPS_TRIED - 1
+        return highest_caps
 
     def _weaken(self, highest_caps: dict[str, int]) -> None:
-        """Weaken the assumptions about these services until they all follow from each other."""
+        """Weaken the assumptions about these services until each follows from all of them."""
         is_stable = False
         while not is_stable:
             is_stable = True
             for id, highest in highest_caps.items():
-                demand, branches = self._demands[id], [one.nodes for one in self._branches[id]]
+                demand, branches = (
+                    self._demands[id],
+                    [branch.nodes for branch in self._branches[id]],
+                )
                 if not self._has_room(demand, branches):
                     self._branches[id], is_stable = [], False
                 if (cap := self._caps.get(id)) and not self._has_room(
@@ -94,13 +106,16 @@ class Balance:
         """Return the fewest and the most tasks that a service can have on these nodes."""
         least, most = self.bounds.count(service_id, nodes)
         if branches := self._branches.get(service_id):
-            others = self.bounds.services[service_id].nodes.difference(nodes)
+            others = self.bounds.services[service_id].possible_nodes.difference(nodes)
             least = max(least, sum(b.least for b in branches if b.nodes.isdisjoint(others)))
             most = min(most, sum(b.most for b in branches if not b.nodes.isdisjoint(nodes)))
         if service_id in self._caps:
-            one = self.bounds.services[service_id]
-            fixed = sum(task.node_id in nodes for task in one.fixed)
-            most = min(most, fixed + self._below_cap(service_id, one.hosts.intersection(nodes)))
+            service = self.bounds.services[service_id]
+            fixed = sum(task.node_id in nodes for task in service.fixed)
+            most = min(
+                most,
+                fixed + self._below_cap(service_id, service.floating_nodes.intersection(nodes)),
+            )
         return least, most
 
     def _below_cap(self, service_id: str, nodes: Iterable[str]) -> int:
@@ -109,61 +124,78 @@ class Balance:
         fixed = scheduler.counts_of(service_id)
         return sum(max(cap - fixed.get(scheduler.by_id[id].index, 0), 0) for id in nodes)
 
-    def _filled(self, one: ServiceBounds, before: Balance) -> list[Branch]:
-        """Return the branches of a service if none of them becomes full; none if even that would
-        not make its tasks fill them evenly."""
-        bounds, id = self.bounds, one.service.id
+    def _even_branches(self, service: ServiceBounds, before: Balance) -> list[Branch]:
+        """Return the branches of a service, with the bounds that hold if no branch becomes full.
+
+        The list is empty if the tasks may fill the branches unevenly even with enough room.
+        """
+        bounds, id = self.bounds, service.stored.id
         old = before.bounds.services.get(id)
-        if one.is_updated and settings(one.service).order is UpdateOrder.START_FIRST:
+        if service.is_updated and settings(service.stored).order is UpdateOrder.START_FIRST:
             return []
-        parts = self._nodes_by_branch(one)
-        nodes = frozenset[str]().union(*parts)
-        if not parts or not one.nodes <= nodes or not nodes.isdisjoint(bounds.drains_late(one)):
+        node_sets = self._nodes_by_branch(service)
+        nodes = frozenset[str]().union(*node_sets)
+        if (
+            not node_sets
+            or not service.possible_nodes <= nodes
+            or not nodes.isdisjoint(bounds.start_first_drains(service))
+        ):
             return []
         earlier = [
-            before.count(id, part & before.bounds.valid) if old else (0, 0) for part in parts
+            before.count(id, node_set & before.bounds.valid) if old else (0, 0)
+            for node_set in node_sets
         ]
         # The fewest tasks that each branch has at any moment of the change:
         lows = [
             least
-            if part.isdisjoint(bounds.lost) and not one.is_updated
-            else sum(task.node_id in part for task in one.fixed)
-            for part, (least, _) in zip(parts, earlier, strict=True)
+            if node_set.isdisjoint(bounds.lost) and not service.is_updated
+            else sum(task.node_id in node_set for task in service.fixed)
+            for node_set, (least, _) in zip(node_sets, earlier, strict=True)
         ]
+        # The most tasks that each branch had before the change:
         highs = [most for _, most in earlier]
-        levels = range(one.wanted + 1)
-        ceiling = bisect_left(levels, one.wanted, key=lambda level: _volume(lows, level))
-        floor = bisect_right(levels, one.wanted, key=lambda level: _volume(highs, level)) - 1
+        levels = range(service.wanted + 1)
+        # The new tasks raise the emptiest branches to a common level. That level is highest if the
+        # branches start from their lows, and lowest if they start from their highs.
+        ceiling = bisect_left(
+            levels, service.wanted, key=lambda level: _total_at_level(lows, level)
+        )
+        floor = (
+            bisect_right(levels, service.wanted, key=lambda level: _total_at_level(highs, level))
+            - 1
+        )
         floor = max(floor, min(least for least, _ in earlier))
         return [
-            Branch(part & bounds.valid, max(low, floor), max(high, ceiling))
-            for part, low, high in zip(parts, lows, highs, strict=True)
+            Branch(node_set & bounds.valid, max(low, floor), max(high, ceiling))
+            for node_set, low, high in zip(node_sets, lows, highs, strict=True)
         ]
 
-    def _nodes_by_branch(self, one: ServiceBounds) -> list[frozenset[str]]:
+    def _nodes_by_branch(self, service: ServiceBounds) -> list[frozenset[str]]:
         """Return all nodes of each branch in which a service may be placed."""
-        scheduler, template = self.bounds.scheduler, self.bounds.template(one)
+        scheduler, template = self.bounds.scheduler, self.bounds.template(service)
         assert template is not None
         if levels := template.group.levels:
-            return self._grouped(template, levels[:1])
-        if not scheduler.spreads or one.policy.affinities:
+            return self._group_nodes(template, levels[:1])
+        if not scheduler.spreads or service.policy.affinities:
             return []
         return [frozenset([id]) for id in sorted(template.nodes)]
 
     def _leaves(self, service_id: str) -> list[frozenset[str]]:
         """Return the sets of nodes among which the strategy chooses, after all preferences."""
         demand = self._demands[service_id]
-        return self._grouped(demand, demand.group.levels)
+        return self._group_nodes(demand, demand.group.levels)
 
-    def _grouped(self, demand: Demand, levels: Sequence[Level]) -> list[frozenset[str]]:
-        found: dict[tuple[str, ...], list[str]] = {}
+    def _group_nodes(self, demand: Demand, levels: Sequence[Level]) -> list[frozenset[str]]:
+        """Group the nodes by their values for these preferences, and return the groups that contain
+        a node which the demand may use."""
+        groups: dict[tuple[str, ...], list[str]] = {}
         for id, info in self.bounds.scheduler.by_id.items():
-            found.setdefault(tuple(level.value(info.node) for level in levels), []).append(id)
-        return [frozenset(ids) for ids in found.values() if not demand.nodes.isdisjoint(ids)]
+            groups.setdefault(tuple(level.value(info.node) for level in levels), []).append(id)
+        return [frozenset(ids) for ids in groups.values() if not demand.nodes.isdisjoint(ids)]
 
     def _has_room(self, own: Demand, parts: Iterable[frozenset[str]], cap: int = 0) -> bool:
         """Return whether each set of nodes has room for all tasks of ``own`` that may go there,
-        with at most ``cap`` on each node unless that is 0."""
+        with at most ``cap`` of them on each node. A cap of 0 means no limit."""
         bounds, demand = self.bounds, own.limited_to(cap) if cap else own
         for nodes in parts:
             needed = self._peak_in(own, nodes)
@@ -192,10 +224,10 @@ class Balance:
         count, branches = bounds.peak[demand], self._branches.get(id)
         if not branches:
             return count
-        one = bounds.services[id]
+        service = bounds.services[id]
         touched = [branch for branch in branches if not branch.nodes.isdisjoint(nodes)]
-        fixed = sum(task.node_id in branch.nodes for branch in touched for task in one.fixed)
-        stopping = count - one.floating
+        fixed = sum(task.node_id in branch.nodes for branch in touched for task in service.fixed)
+        stopping = count - service.floating
         return min(count, sum(branch.most for branch in touched) - fixed + stopping)
 
 
@@ -214,21 +246,21 @@ def balance_of(bounds: Bounds) -> Balance:
     return balance
 
 
-def _follows_its_preferences(one: ServiceBounds, old: ServiceBounds | None) -> bool:
-    """Return whether a change only adds or replaces tasks, which are free to take the best node."""
-    if is_pinned(one.service) or one.policy.is_sticky or one.policy.is_gang:
+def _follows_its_preferences(service: ServiceBounds, old: ServiceBounds | None) -> bool:
+    """Return whether a change only adds or replaces tasks, and each of them may take any node."""
+    if is_pinned(service.stored) or service.policy.is_sticky or service.policy.is_gang:
         return False
-    return old is None or (old.is_complete and old.wanted <= one.wanted)
+    return old is None or (old.is_complete and old.wanted <= service.wanted)
 
 
-def _is_unchanged(one: ServiceBounds, bounds: Bounds, before: Balance) -> bool:
+def _is_unchanged(service: ServiceBounds, bounds: Bounds, before: Balance) -> bool:
     """Return whether the change has neither placed nor stopped a task of a service."""
-    old = before.bounds.services.get(one.service.id)
-    if old is None or one.is_updated or not old.is_complete or old.wanted != one.wanted:
+    old = before.bounds.services.get(service.stored.id)
+    if old is None or service.is_updated or not old.is_complete or old.wanted != service.wanted:
         return False
-    return not bounds.lost or not before.count(one.service.id, bounds.lost)[1]
+    return not bounds.lost or not before.count(service.stored.id, bounds.lost)[1]
 
 
-def _volume(counts: Iterable[int], level: int) -> int:
-    """Return the number of tasks if each branch that has fewer is filled up to ``level``."""
+def _total_at_level(counts: Iterable[int], level: int) -> int:
+    """Return the total number of tasks after every branch below ``level`` is filled up to it."""
     return sum(max(count, level) for count in counts)

@@ -1,10 +1,22 @@
-"""Bounds on the number of placed tasks that hold after every order of events.
+"""Proves bounds on the number of placed tasks, which hold after every order of events.
 
-Bounds start from a swarm whose state is certain, and follow each later change. A task is *fixed* as
-long as it is on the same node in every order. A new, displaced or updated task is *floating*: it
-may be on any node that admits it, or pending. :mod:`~pyswarm.testing.placement.headroom` proves
-how many floating tasks find room. If one of them may have to preempt, its possible victims become
-floating too.
+A preview shows only one order in which tasks start and stop. The bounds let an assertion cover all
+other orders without trying them. They start from a swarm whose state is the same in every order,
+and are then derived for each later change from the bounds before it. The proofs use these terms:
+
+* A task is *fixed* as long as it is on the same node in every order.
+* A task that is new, was displaced from its node, or is updated is *floating*: it may be on any
+  node that admits it, or it may be pending.
+* A service is *complete* if all the tasks that it wants are placed in every order.
+* A *demand* (``Demand``) describes interchangeable floating tasks of one service: the nodes that
+  they may use and the resources that each of them takes.
+* A service is *pinned* if each of its tasks is created for one node, as in a global service.
+
+:mod:`~pyswarm.testing.placement.headroom` proves how many floating tasks find room beside the fixed
+tasks. If a floating task may have to preempt, its possible victims become floating too.
+
+The proofs cover only common changes. Each ``_require`` states a precondition; if it is false, there
+are no bounds, and the caller has to search the orders of events instead.
 
 Nodes and specs do not depend on timing, so they are read from the swarm after any one order.
 """
@@ -49,54 +61,64 @@ class _NotCovered(Exception):
 
 
 def _require(condition: object) -> None:
+    """Abandon the proof unless a precondition is true."""
     if not condition:
         raise _NotCovered
 
 
 @attrs.define(eq=False)
 class ServiceBounds:
-    """What holds for one service after every order of events."""
+    """The facts about one service that are true after every order of events."""
 
-    service: Service
+    stored: Service
+    """The service as the store has it."""
     tasks: list[Task]
-    """The tasks that are placed or pending after one of the orders."""
+    """The tasks that are placed or pending in the order that the preview followed."""
     wanted: int
+    """The number of tasks that the service should have."""
     fixed: list[Task] = attrs.Factory(list)
-    least: int = 0  # placed tasks, including the fixed ones
+    """The tasks that are on the same node in every order."""
+    least: int = 0
+    """A lower bound for the number of placed tasks, including the fixed tasks."""
     most: int = 0
-    hosts: frozenset[str] = frozenset()
+    """An upper bound for the same number."""
+    floating_nodes: frozenset[str] = frozenset()
     """The nodes on which floating tasks may be."""
-    homes: tuple[str, ...] | None = None
-    """The node of each sticky slot, if that is known."""
+    slot_nodes: tuple[str, ...] | None = None
+    """The node of each sticky slot when the state was last certain. None for a newer service."""
     has_gaps: bool = False
     """Whether a slot may have no task at all, because of the restart policy."""
     lost_addresses: int = 0
-    """The most floating tasks that were lost with a node, which still hold their addresses."""
-    is_updated: bool = False  # this and the next one describe the last change
-    is_disrupted: bool = False  # whether tasks may have been preempted or stopped with their gang
+    """An upper bound for the floating tasks that were lost with a node and still hold addresses."""
+    is_updated: bool = False
+    """Whether the last change started a rolling update of the service."""
+    is_disrupted: bool = False
+    """Whether the last change may have preempted tasks, or stopped them with their gang."""
 
     @cached_property
     def policy(self) -> Policy:
-        return policy_of(self.service.spec)
+        return policy_of(self.stored.spec)
 
     @property
     def floating(self) -> int:
+        """The number of floating tasks."""
         return max(self.wanted - len(self.fixed), 0)
 
     @property
-    def nodes(self) -> frozenset[str]:
-        """The nodes on which any task may be."""
-        return self.hosts | {task.node_id for task in self.fixed}
+    def possible_nodes(self) -> frozenset[str]:
+        """The nodes on which any task of the service, fixed or floating, may be."""
+        return self.floating_nodes | {task.node_id for task in self.fixed}
 
     @property
     def is_complete(self) -> bool:
+        """Whether all wanted tasks are placed in every order."""
         return self.least >= self.wanted
 
 
 class Bounds:
     """The bounds for all services. Use :func:`bounds_of` to create them."""
 
-    def __init__(self, store: Store, like: Scheduler, before: Bounds | None) -> None:
+    def __init__(self, store: Store, swarm_scheduler: Scheduler, before: Bounds | None) -> None:
         self.before: Bounds | None = before
         self.store: Store = store
         self.balance: object = None
@@ -104,148 +126,180 @@ class Bounds:
         self.valid: frozenset[str] = frozenset(
             node.id for node in store.nodes() if not is_invalid_node(node)
         )
-        """The nodes that keep their tasks."""
+        """The nodes that keep their tasks, because they are neither down nor drained."""
         self.lost: frozenset[str] = before.valid - self.valid if before else frozenset()
+        """The nodes that the last change took down or drained."""
         self.services: dict[str, ServiceBounds] = {
-            service.id: self._carry_over(service) for service in store.services()
+            stored.id: self._carry_over(stored) for stored in store.services()
         }
+        # Existing tasks that the test supplied, and whose service is not in the fleet.
         self._unowned = list(filter(is_placed, store.tasks_of_service("")))
-        fixed = (task for one in self.services.values() for task in one.fixed)
-        scheduler = Scheduler(strategy=like.strategy, filters=like.filters)
+        fixed = (task for service in self.services.values() for task in service.fixed)
+        scheduler = Scheduler(strategy=swarm_scheduler.strategy, filters=swarm_scheduler.filters)
         self.scheduler: Scheduler = load_scheduler(scheduler, store, [*fixed, *self._unowned])
-        """A scheduler with the fixed tasks."""
-        self._may_evict = like.may_evict
-        for one in self.services.values():
-            if on_neighbours(one.service.spec.task.placement.constraints) and one.tasks:
-                _require(not is_pinned(one.service))  # a new neighbour would create a task
-                scheduler.shape(one.tasks[-1])  # the constraint also binds the services it names
-        self._reset()
+        """A scheduler that knows only the fixed tasks and the tasks without a service."""
+        self._may_evict = swarm_scheduler.may_evict
+        for service in self.services.values():
+            if on_neighbours(service.stored.spec.task.placement.constraints) and service.tasks:
+                _require(not is_pinned(service.stored))  # a new neighbour would create a task
+                # Register the constraint, since it also restricts the services that it names.
+                scheduler.shape(service.tasks[-1])
+        self._reset_caches()
         self.peak: dict[Demand, int] = {}
-        """The most tasks that need or hold room during the change, besides the fixed ones."""
+        """For each demand, the largest number of its tasks that need or hold room at any moment of
+        the change. Fixed tasks are not counted."""
         if before is not None:
             _require([t.id for t in self._unowned] == [t.id for t in before._unowned])
             self._follow_change(before)
 
-    def _reset(self) -> None:
+    def _reset_caches(self) -> None:
         """Forget what was derived from the fixed tasks."""
         self.headroom: Headroom = Headroom(self.scheduler)
         self._templates: dict[str, Demand | None] = {}
         self._blockers: dict[Demand, tuple[dict[str, int], int]] = {}
         vars(self).pop("floating", None)
 
-    # One change
+    # Deriving the bounds after one change
 
-    def _carry_over(self, service: Service) -> ServiceBounds:
+    def _carry_over(self, stored: Service) -> ServiceBounds:
         """Return the bounds that hold if the change places no task and preempts none."""
         tasks = [
-            t for t in self.store.tasks_of_service(service.id) if is_placed(t) or is_unplaced(t)
+            t for t in self.store.tasks_of_service(stored.id) if is_placed(t) or is_unplaced(t)
         ]
         tasks.sort(key=lambda task: task.created_at)
-        mode = service.spec.mode
+        mode = stored.spec.mode
         wanted = mode.replicas if isinstance(mode, Replicated) else len(tasks)
-        new = ServiceBounds(service, tasks, wanted)
+        new = ServiceBounds(stored, tasks, wanted)
         if self.before is None:
-            new.fixed, new.homes = list(filter(is_placed, tasks)), service.slot_nodes
+            new.fixed, new.slot_nodes = list(filter(is_placed, tasks)), stored.slot_nodes
             new.least = new.most = len(new.fixed)
             new.has_gaps = len(tasks) < wanted
             _require(len(tasks) <= wanted and all(t.node_id in self.valid for t in new.fixed))
             return new
-        if (old := self.before.services.get(service.id)) is None:
+        if (old := self.before.services.get(stored.id)) is None:
             return new
-        was, spec = old.service.spec, service.spec
-        _require(type(was.mode) is type(mode) and old.service.job_status == service.job_status)
+        old_spec, spec = old.stored.spec, stored.spec
+        _require(type(old_spec.mode) is type(mode) and old.stored.job_status == stored.job_status)
         _require(_without_gang(old.policy) == _without_gang(new.policy))
-        new.is_updated = old.wanted > 0 and (was.task, was.endpoint) != (spec.task, spec.endpoint)
+        has_new_spec = (old_spec.task, old_spec.endpoint) != (spec.task, spec.endpoint)
+        new.is_updated = old.wanted > 0 and has_new_spec
         new.fixed = [task for task in old.fixed if task.node_id in self.valid]
-        new.hosts, new.homes = old.hosts & self.valid, old.homes
-        displaced = self.before.count(service.id, self.lost)[1] if self.lost else 0
+        new.floating_nodes, new.slot_nodes = old.floating_nodes & self.valid, old.slot_nodes
+        displaced = self.before.count(stored.id, self.lost)[1] if self.lost else 0
         new.least = max(min(old.least - displaced, wanted), 0)
         new.has_gaps = old.has_gaps or (displaced > 0 and not _is_restarted(old))
         new.lost_addresses = old.lost_addresses
-        is_shrunk = wanted < old.wanted and not is_pinned(service)
+        is_shrunk = wanted < old.wanted and not is_pinned(stored)
         if new.is_updated or is_shrunk:
-            reserved = was.task.resources.reservations
+            reserved = old_spec.task.resources.reservations
             _require(all(task.spec.resources.reservations == reserved for task in old.fixed))
             _require(not old.has_gaps)
         if new.is_updated or (is_shrunk and old.floating):
-            _float(new, new.fixed)
+            _make_floating(new, new.fixed)
         elif is_shrunk:
             remaining = {task.id for task in tasks}
-            _float(new, [task for task in new.fixed if task.id not in remaining])
+            _make_floating(new, [task for task in new.fixed if task.id not in remaining])
         return new
 
     def _follow_change(self, before: Bounds) -> None:
-        """Find out how many floating tasks get room."""
+        """Compute how many floating tasks of each service are placed after the change.
+
+        This first lets all possible victims of preemption float. That leaves fewer fixed tasks, so
+        it is repeated until no further victims are found.
+        """
         services = self.services.values()
-        for one in services:
-            if one.is_updated and not self._keeps_room(before.services[one.service.id], one):
-                one.least = 0
-        self._add_hosts()
-        while self._disrupt(before):
-            self._reset()
-            self._add_hosts()
+        for service in services:
+            if service.is_updated and not self._keeps_room(
+                before.services[service.stored.id], service
+            ):
+                service.least = 0
+        self._extend_floating_nodes()
+        while self._float_victims(before):
+            self._reset_caches()
+            self._extend_floating_nodes()
         placed = {demand: self._placed(demand, count) for demand, count in self.floating.items()}
         proved: Counter[str] = Counter()
         for demand, count in placed.items():
             proved[demand.group.service_id] += count
-        for id, one in self.services.items():
-            if not one.policy.is_gang or proved[id] >= one.floating:
-                one.least = max(one.least, len(one.fixed) + proved[id])
-            _require(one.is_complete or not (one.is_updated or self.drains_late(one)))
-        for one in services:
-            one.most = one.wanted if one.is_complete else min(one.wanted, self._most(one))
+        for id, service in self.services.items():
+            if not service.policy.is_gang or proved[id] >= service.floating:
+                service.least = max(service.least, len(service.fixed) + proved[id])
+            _require(
+                service.is_complete or not (service.is_updated or self.start_first_drains(service))
+            )
+        for service in services:
+            service.most = (
+                service.wanted if service.is_complete else min(service.wanted, self._most(service))
+            )
         self._require_addresses(self.peak, self.lost, before)
         self._fix_global_tasks(placed)
 
-    def _add_hosts(self) -> None:
-        """Note the nodes on which the change may place tasks."""
+    def _extend_floating_nodes(self) -> None:
+        """Add the nodes on which the change may place tasks to each service's floating nodes."""
         for demand in self.floating:
-            one = self.services[demand.group.service_id]
-            if one.is_updated or not one.is_complete:
-                one.hosts |= demand.nodes
+            service = self.services[demand.group.service_id]
+            if service.is_updated or not service.is_complete:
+                service.floating_nodes |= demand.nodes
 
-    def _disrupt(self, before: Bounds) -> bool:
-        """Let the tasks float that may be preempted or stopped; return whether there were any."""
+    def _float_victims(self, before: Bounds) -> bool:
+        """Make floating all tasks that may be preempted, or stopped together with their gang.
+
+        Both can happen only if some demand is not proved to fit. Returns whether a further service
+        was marked as disrupted.
+        """
         self.peak, needed = self._peak_demands(before)
         stopped: list[Task] = []
         has_changed = False
         for demand, count in needed.items():
-            one = self.services[demand.group.service_id]
-            if one.is_complete or self._least(demand, self.peak, count) >= count:
+            service = self.services[demand.group.service_id]
+            if service.is_complete or self._least(demand, self.peak, count) >= count:
                 continue
-            _require(not one.is_updated)
-            _require(not self._unowned or one.policy.priority <= 0)
+            _require(not service.is_updated)
+            _require(not self._unowned or service.policy.priority <= 0)
             for other in self.services.values():
-                is_victim = self._may_preempt(one, other) or (other is one and one.policy.is_gang)
+                is_victim = self._may_preempt(service, other) or (
+                    other is service and service.policy.is_gang
+                )
                 if not is_victim:
                     continue
-                if not other.is_disrupted and (other is one or other.nodes & demand.nodes):
+                if not other.is_disrupted and (
+                    other is service or other.possible_nodes & demand.nodes
+                ):
                     stopped += other.fixed
-                    _float(other, other.fixed)
+                    _make_floating(other, other.fixed)
                     other.least, other.is_disrupted, has_changed = 0, True, True
         for task in stopped:
             self.scheduler.remove_task(task.id)
         return has_changed
 
     def _peak_demands(self, before: Bounds) -> tuple[dict[Demand, int], dict[Demand, int]]:
-        """Return :attr:`peak`, and the number of tasks of each demand that must fit at once."""
+        """Return :attr:`peak`, and the number of tasks of each demand that must fit at once.
+
+        During an update, old and new tasks exist side by side. Each of them is counted with the
+        larger of the old and the new reservation, and one more batch of tasks is added. Tasks that
+        the change removes also count, because they hold their room until they have stopped.
+        """
         peak: dict[Demand, int] = {}
         needed: dict[Demand, int] = {}
         for demand, count in self.floating.items():
-            one, extra, own_room = self.services[demand.group.service_id], 0, 0
-            if one.is_updated:
-                old, update = before.services[one.service.id], settings(one.service)
+            service, extra, reuses_room = self.services[demand.group.service_id], 0, 0
+            if service.is_updated:
+                old, update = (before.services[service.stored.id], settings(service.stored))
                 previous = before.template(old)
-                _require(previous and not one.service.after)
+                _require(previous and not service.stored.after)
                 assert previous is not None
                 _require(previous.group.max_replicas == demand.group.max_replicas)
                 _require(previous.group.shape.party == demand.group.shape.party)
                 larger = dict(sorted([*previous.size, *demand.size], key=lambda item: item[1]))
-                nodes = demand.nodes if is_pinned(one.service) else demand.nodes | one.hosts
+                nodes = (
+                    demand.nodes
+                    if is_pinned(service.stored)
+                    else demand.nodes | service.floating_nodes
+                )
                 demand = Demand(demand.group, nodes, frozenset(larger.items()))
                 extra = min(update.parallelism or count, count)
-                own_room = int(update.order is UpdateOrder.STOP_FIRST)
-            peak[demand], needed[demand] = count + extra, count + extra - own_room
+                reuses_room = int(update.order is UpdateOrder.STOP_FIRST)
+            peak[demand], needed[demand] = count + extra, count + extra - reuses_room
         for id, old in before.services.items():
             new = self.services.get(id)
             removed = old.wanted if new is None else old.wanted - new.wanted
@@ -253,110 +307,127 @@ class Bounds:
                 previous = before.template(old)
                 _require(previous)
                 assert previous is not None
-                nodes = previous.nodes | old.nodes
+                nodes = previous.nodes | old.possible_nodes
                 peak[attrs.evolve(previous, nodes=nodes)] = removed
         return peak, needed
 
     def _keeps_room(self, old: ServiceBounds, new: ServiceBounds) -> bool:
-        """Return whether each task of an update fits into the room that its slot keeps."""
+        """Return whether each new task of an update fits into the room that its predecessor held,
+        which stays reserved for the slot."""
         assert self.before is not None
         previous, demand = self.before.template(old), self.template(new)
         if previous is None or demand is None or not old.is_complete or new.wanted > old.wanted:
             return False
-        update, kept = settings(new.service), dict(previous.size)
+        update, kept = settings(new.stored), dict(previous.size)
         return (
             update.order is UpdateOrder.STOP_FIRST
             and all(amount <= kept.get(resource, 0) for resource, amount in demand.size)
-            and new.hosts <= demand.nodes
+            and new.floating_nodes <= demand.nodes
             and demand.group.shape.party is None
             and (not demand.group.max_replicas or update.parallelism == 1)
         )
 
     def _least(self, demand: Demand, others: Mapping[Demand, int], enough: int) -> int:
-        """Return how many tasks of a demand certainly find room, up to ``enough``."""
-        one = self.services[demand.group.service_id]
-        if one.has_gaps or (one.policy.is_sticky and not _has_known_homes(one)):
+        """Return how many tasks of a demand certainly find room, up to ``enough``. ``others`` has
+        the number of competing tasks of each demand."""
+        service = self.services[demand.group.service_id]
+        if service.has_gaps or (service.policy.is_sticky and not _has_known_slot_nodes(service)):
             return 0
-        if is_pinned(one.service) and self.before and demand.nodes.isdisjoint(self.before.valid):
-            # On a new node, its global tasks come before all others of their priority.
+        if is_pinned(service.stored) and self.before and demand.nodes.isdisjoint(self.before.valid):
+            # On a new node, the tasks of global services are placed before all other tasks of the
+            # same priority.
             others = {
                 other: count
                 for other, count in others.items()
-                if other.group.policy.priority > one.policy.priority or other.group.task.node_id
+                if other.group.policy.priority > service.policy.priority or other.group.task.node_id
             }
         return self.headroom.least(demand, others, enough)
 
     def _placed(self, demand: Demand, count: int) -> int:
         """Return how many tasks of a demand certainly have a node when the swarm is at rest."""
-        one = self.services[demand.group.service_id]
-        if one.is_complete or one.is_updated:  # an update is covered only if it completes
+        service = self.services[demand.group.service_id]
+        if service.is_complete or service.is_updated:  # an update is covered only if it completes
             return count
         rivals = {
             other: number
             for other, number in self.floating.items()
-            if not self._may_preempt(one, self.services[other.group.service_id])
+            if not self._may_preempt(service, self.services[other.group.service_id])
         }
         return self._least(demand, rivals, count)
 
-    def _may_preempt(self, one: ServiceBounds, other: ServiceBounds) -> bool:
-        is_lower = other.policy.priority < one.policy.priority
-        return is_lower and self._may_evict and not is_pinned(other.service)
+    def _may_preempt(self, service: ServiceBounds, other: ServiceBounds) -> bool:
+        """Return whether the tasks of ``service`` may preempt the tasks of ``other``."""
+        is_lower = other.policy.priority < service.policy.priority
+        return is_lower and self._may_evict and not is_pinned(other.stored)
 
-    def _most(self, one: ServiceBounds) -> int:
+    def _most(self, service: ServiceBounds) -> int:
         """Return how many tasks of a service can be placed at most."""
-        id, most = one.service.id, len(one.fixed)
-        certain = {
+        id, most = service.stored.id, len(service.fixed)
+        certainly_placed = {
             template: other.least - len(other.fixed)
             for other in self.services.values()
-            if other is not one and other.floating and other.hosts <= one.hosts
+            if other is not service
+            and other.floating
+            and other.floating_nodes <= service.floating_nodes
             if (template := self.template(other))
         }
         for demand, count in self.floating.items():
             if demand.group.service_id == id:
-                is_free = demand is self.template(one)
-                nodes = one.hosts if is_free else _homes_of(demand, one)
-                most += min(count, self.headroom.most(demand, nodes, certain if is_free else {}))
+                is_unbound = demand is self.template(service)
+                nodes = service.floating_nodes if is_unbound else _bound_node(demand, service)
+                most += min(
+                    count, self.headroom.most(demand, nodes, certainly_placed if is_unbound else {})
+                )
         return most
 
     def _fix_global_tasks(self, placed: Mapping[Demand, int]) -> None:
-        """Fix the tasks of global services that certainly have found room on their nodes."""
+        """Mark as fixed the tasks of global services that certainly found room on their nodes."""
         for demand, count in placed.items():
-            one, task = self.services[demand.group.service_id], demand.group.task
+            service, task = self.services[demand.group.service_id], demand.group.task
             has_share = any(need.thousandths for need in demand.group.shape.needs.generic)
-            if count and is_pinned(one.service) and not has_share:  # its unit is not known
-                task = next(t for t in one.tasks if t.node_id == task.node_id)
-                one.fixed.append(task)
+            # A task that uses a fraction of a device, such as a GPU, stays floating, because the
+            # device that it gets depends on the order of events.
+            if count and is_pinned(service.stored) and not has_share:
+                task = next(t for t in service.tasks if t.node_id == task.node_id)
+                service.fixed.append(task)
                 self.scheduler.upsert_task(task)
-        self._reset()
+        self._reset_caches()
 
-    def drains_late(self, one: ServiceBounds) -> frozenset[str]:
-        """Return the nodes that were just drained and keep tasks until their successors run."""
-        if not self.lost or not isinstance(one.service.spec.mode, Replicated):
+    def start_first_drains(self, service: ServiceBounds) -> frozenset[str]:
+        """Return the nodes that the last change drained in start-first order for this service. Such
+        a node keeps each task until its replacement runs."""
+        if not self.lost or not isinstance(service.stored.spec.mode, Replicated):
             return frozenset()
-        update = one.service.spec.update
-        own = str(update.order if update else UpdateOrder.STOP_FIRST)
+        update = service.stored.spec.update
+        service_order = str(update.order if update else UpdateOrder.STOP_FIRST)
         return frozenset(
             node.id
             for node in (self.store.need("node", id) for id in self.lost)
             if node.state is not NodeState.DOWN
-            if node.spec.labels.get(DRAIN_ORDER, own) == str(UpdateOrder.START_FIRST)
+            if node.spec.labels.get(DRAIN_ORDER, service_order) == str(UpdateOrder.START_FIRST)
         )
 
     # Demands
 
-    def template(self, one: ServiceBounds) -> Demand | None:
-        """Return the demand of a task of a service that is bound to no node. It is None if no task
-        shows which networks and ports new ones get; one that a test gave as existing does not."""
-        if one.service.id not in self._templates:
-            spec, found = one.service.spec, None
+    def template(self, service: ServiceBounds) -> Demand | None:
+        """Return the demand of a new task of a service, without a slot or a node.
+
+        The demand is derived from the service's latest task. It is None if the service has no task.
+        It is also None if the service has networks or ports and that task does not show which of
+        them a new task would get, as with an existing task that the test supplied.
+        """
+        if service.stored.id not in self._templates:
+            spec, demand = service.stored.spec, None
             is_plain = not (spec.endpoint or spec.task.networks)
-            for task in one.tasks[-1:]:
+            for task in service.tasks[-1:]:
                 if is_plain or task.running_at or task.state is TaskState.PENDING:
-                    found = self._demand(replace(task, spec=spec.task, slot=0, node_id=""))
-            self._templates[one.service.id] = found
-        return self._templates[one.service.id]
+                    demand = self._demand(replace(task, spec=spec.task, slot=0, node_id=""))
+            self._templates[service.stored.id] = demand
+        return self._templates[service.stored.id]
 
     def _demand(self, task: Task) -> Demand:
+        """Return the demand of a task. Its nodes are those that admit the task and would have room
+        for it if they were empty."""
         scheduler = self.scheduler
         group = scheduler.group_of(task)
         infos = [scheduler.by_id[task.node_id]] if task.node_id else scheduler.by_id.values()
@@ -364,59 +435,66 @@ class Bounds:
             info.id
             for info in infos
             if group.shape.admits(info)
-            and (group.shape.has_room(info) or group.shape.has_room(_emptied(info)))
-            and all(one.check(info, group) for one in scheduler.guarded_filters)
+            and (group.shape.has_room(info) or group.shape.has_room(_without_tasks(info)))
+            and all(plugin.check(info, group) for plugin in scheduler.guarded_filters)
         )
         _require(not scheduler.filters_read_tasks)
         return Demand(group, nodes, size_of(group))
 
     @cached_property
     def floating(self) -> dict[Demand, int]:
-        """The floating tasks of all services."""
-        found: dict[Demand, int] = {}
-        for one in self.services.values():
-            if not one.floating:
+        """The number of floating tasks of each demand, for all services.
+
+        A task that is bound to one node, by a global service or a sticky slot, is a separate
+        demand.
+        """
+        counts: dict[Demand, int] = {}
+        for service in self.services.values():
+            if not service.floating:
                 continue
-            template = self.template(one)
+            template = self.template(service)
             _require(template)
             assert template is not None
             task = template.group.task
-            if is_pinned(one.service):
-                nodes = {t.node_id for t in one.tasks} - {t.node_id for t in one.fixed}
-                found |= {self._demand(replace(task, node_id=id)): 1 for id in sorted(nodes)}
-            elif one.policy.is_sticky and _has_known_homes(one):
-                slots = {*range(1, one.wanted + 1)} - {t.slot for t in one.fixed}
-                found |= {self._demand(replace(task, slot=slot)): 1 for slot in sorted(slots)}
+            if is_pinned(service.stored):
+                nodes = {t.node_id for t in service.tasks} - {t.node_id for t in service.fixed}
+                counts |= {self._demand(replace(task, node_id=id)): 1 for id in sorted(nodes)}
+            elif service.policy.is_sticky and _has_known_slot_nodes(service):
+                slots = {*range(1, service.wanted + 1)} - {t.slot for t in service.fixed}
+                counts |= {self._demand(replace(task, slot=slot)): 1 for slot in sorted(slots)}
             else:
-                found[template] = one.floating
-        return found
+                counts[template] = service.floating
+        return counts
 
     # Addresses
 
     def _require_addresses(
         self, counts: Mapping[Demand, int], lost: Collection[str], before: Bounds
     ) -> None:
-        for id, one in self.services.items() if lost else ():
-            if one.floating and id in before.services:
-                one.lost_addresses += before._passing_through(id, one.floating, lost)
+        """Account for the addresses of lost tasks, and require that no network can run out."""
+        for id, service in self.services.items() if lost else ():
+            if service.floating and id in before.services:
+                service.lost_addresses += before._most_on_lost_nodes(id, service.floating, lost)
         _require(self._has_addresses(counts, ()))
 
-    def _passing_through(self, service_id: str, count: int, lost: Collection[str]) -> int:
-        """Return how many tasks may be placed on lost nodes, if ``count`` tasks are floating."""
+    def _most_on_lost_nodes(self, service_id: str, count: int, lost: Collection[str]) -> int:
+        """Return how many of a service's ``count`` floating tasks may be on the lost nodes, or be
+        placed there before the loss is noticed. It is 0 if the tasks need no addresses."""
         template = self.template(self.services[service_id])
         if template is None or not template.group.task.networks:
             return 0
         return sum(min(count, self.headroom.most(template, [id], {})) for id in lost)
 
     def _has_addresses(self, counts: Mapping[Demand, int], lost: Collection[str]) -> bool:
+        """Return whether every network certainly has enough addresses for these tasks."""
         needed: Counter[str] = Counter()
         for demand, count in counts.items() if self.store.count("network") else ():
             id, networks = demand.group.service_id, demand.group.task.networks
             if networks and id in self.services:
                 count += min(count, len(demand.nodes))  # each new node needs an address too
                 count += self.services[id].lost_addresses
-                count += self._passing_through(id, counts[demand], lost) if len(lost) > 1 else 0
-                needed.update({one.network_id: count for one in networks})
+                count += self._most_on_lost_nodes(id, counts[demand], lost) if len(lost) > 1 else 0
+                needed.update({attachment.network_id: count for attachment in networks})
         return all(count <= self._free_addresses.get(id, count) for id, count in needed.items())
 
     @cached_property
@@ -424,25 +502,33 @@ class Bounds:
         """A lower bound for the addresses that tasks can still get, by network id."""
         store = self.store
         descriptions = (node.description for node in store.nodes())
-        reserved = sum(1 for one in descriptions if one and OVERLAY_LABEL in one.engine_labels)
+        reserved = sum(
+            1
+            for description in descriptions
+            if description and OVERLAY_LABEL in description.engine_labels
+        )
         used = Allocator.rebuild(store, store.stamp).used()
-        return {n.id: _size(n) - used[n.id] - reserved for n in store.networks() if n.id in used}
+        return {
+            n.id: _address_count(n) - used[n.id] - reserved
+            for n in store.networks()
+            if n.id in used
+        }
 
-    # Questions
+    # Queries for assertions
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
         """Return the fewest and the most tasks that a service can have on these nodes."""
-        one = self.services[service_id]
-        fixed = sum(task.node_id in nodes for task in one.fixed)
-        if not one.hosts or (template := self.template(one)) is None:
-            return fixed, fixed + (one.most - len(one.fixed))
-        there = self.headroom.most(template, one.hosts.intersection(nodes), {})
-        elsewhere = self.headroom.most(template, one.hosts.difference(nodes), {})
-        fewest = max(one.least - len(one.fixed) - elsewhere, 0)
-        return fixed + fewest, fixed + min(one.most - len(one.fixed), there)
+        service = self.services[service_id]
+        fixed = sum(task.node_id in nodes for task in service.fixed)
+        if not service.floating_nodes or (template := self.template(service)) is None:
+            return fixed, fixed + (service.most - len(service.fixed))
+        there = self.headroom.most(template, service.floating_nodes.intersection(nodes), {})
+        elsewhere = self.headroom.most(template, service.floating_nodes.difference(nodes), {})
+        fewest = max(service.least - len(service.fixed) - elsewhere, 0)
+        return fixed + fewest, fixed + min(service.most - len(service.fixed), there)
 
     def room(self, service_id: str) -> dict[str, int]:
-        """Return how many tasks of a service each node can take besides the fixed ones."""
+        """Return how many tasks of a service each node can take besides the fixed tasks."""
         if (demand := self.template(self.services[service_id])) is None:
             return {}
         return {id: self.headroom.most(demand, [id], {}) for id in demand.nodes}
@@ -453,8 +539,8 @@ class Bounds:
 
     def has_one_reason(self, service_id: str) -> bool:
         """Return whether the pending tasks of a service have the same reason in every order."""
-        one = self.services[service_id]
-        if (template := self.template(one)) is None or one.policy.is_gang:
+        service = self.services[service_id]
+        if (template := self.template(service)) is None or service.policy.is_gang:
             return False
         needs = template.group.shape.needs
         has_resources = needs.nano_cpus or needs.memory_bytes or needs.generic
@@ -462,11 +548,14 @@ class Bounds:
         return sum(map(bool, causes)) <= 1
 
     def survives(self, lost: Collection[str]) -> bool:
-        """Return True if all services certainly stay complete after the loss of these nodes. This
-        is much quicker than following that change, and proves less."""
-        if self._tasks_by_node is None:
+        """Return True if all services certainly stay complete after the loss of these nodes.
+
+        This is much quicker than computing the bounds after that loss, but it proves less: False
+        only means that no proof was found.
+        """
+        if self._demands_by_node is None:
             return False
-        displaced = Counter(chain(*[self._tasks_by_node.get(node_id, ()) for node_id in lost]))
+        displaced = Counter(chain(*[self._demands_by_node.get(node_id, ()) for node_id in lost]))
         displaced.update(self.floating)
         total = displaced.total()
         for demand, count in displaced.items():
@@ -475,87 +564,111 @@ class Bounds:
             by_node, blockers = self._blockers[demand]
             for node_id in lost:
                 blockers -= by_node.get(node_id, 0)
-            is_open = blockers < total and not demand.group.task.node_id
-            if is_open and self.headroom.least(demand, displaced, count, without=lost) < count:
+            # Fewer competing tasks than it takes to block every node cannot keep a task pending.
+            may_be_blocked = blockers < total and not demand.group.task.node_id
+            if (
+                may_be_blocked
+                and self.headroom.least(demand, displaced, count, without=lost) < count
+            ):
                 return False
-        return self._irreplaceable.isdisjoint(lost) and self._has_addresses(displaced, lost)
+        return self._irreplaceable_nodes.isdisjoint(lost) and self._has_addresses(displaced, lost)
 
     @cached_property
     def _sizes(self) -> frozenset[Size]:
-        return frozenset(one.size for one in map(self.template, self.services.values()) if one)
+        """The sizes of the tasks of all services."""
+        return frozenset(
+            template.size for template in map(self.template, self.services.values()) if template
+        )
 
     @cached_property
-    def _irreplaceable(self) -> frozenset[str]:
-        """The nodes that may have a task whose successor cannot simply go to any other node."""
+    def _irreplaceable_nodes(self) -> frozenset[str]:
+        """The nodes that may have a task whose replacement cannot simply go to any other node."""
         nodes: set[str] = set()
-        for one in self.services.values():
-            is_simple = self.template(one) and _is_restarted(one) and not one.policy.is_sticky
-            if not is_simple and not is_pinned(one.service):
-                nodes |= one.nodes
+        for service in self.services.values():
+            is_simple = (
+                self.template(service) and _is_restarted(service) and not service.policy.is_sticky
+            )
+            if not is_simple and not is_pinned(service.stored):
+                nodes |= service.possible_nodes
         return frozenset(nodes)
 
     @cached_property
-    def _tasks_by_node(self) -> dict[str, list[Demand]] | None:
-        """The demands that the loss of each node causes; None if :meth:`survives` cannot tell."""
-        found: dict[str, list[Demand]] = {}
-        for one in self.services.values():
-            if not one.is_complete:
+    def _demands_by_node(self) -> dict[str, list[Demand]] | None:
+        """For each node, the demand of each fixed task that its loss would displace. It is None if
+        a service is incomplete, in which case :meth:`survives` proves nothing."""
+        demands: dict[str, list[Demand]] = {}
+        for service in self.services.values():
+            if not service.is_complete:
                 return None
-            if not is_pinned(one.service) and (template := self.template(one)):
-                for task in one.fixed:
-                    found.setdefault(task.node_id, []).append(template)
-        return found
+            if not is_pinned(service.stored) and (template := self.template(service)):
+                for task in service.fixed:
+                    demands.setdefault(task.node_id, []).append(template)
+        return demands
 
 
-def bounds_of(store: Store, like: Scheduler, before: Bounds | None = None) -> Bounds | None:
-    """Return the bounds of a swarm at rest whose scheduler has the plug-ins of ``like``; None if
-    the proofs do not apply to it.
+def bounds_of(
+    store: Store, swarm_scheduler: Scheduler, before: Bounds | None = None
+) -> Bounds | None:
+    """Return the bounds of a swarm at rest, or None if the proofs do not apply to it.
 
-    Without ``before``, the state of the swarm is certain. Otherwise ``store`` is one result of a
-    change: either to nodes, or to services.
+    ``swarm_scheduler`` supplies the strategy, the filters and whether preemption is allowed.
+    Without ``before``, ``store`` must be the same in every order of events. Otherwise it is one
+    possible result of a change to either nodes or services, and ``before`` has the bounds before
+    that change.
     """
     try:
         _require(not unfinished_updates(store))
-        bounds = Bounds(store, like, before)
-        for one in bounds.services.values() if like.filters else ():
-            bounds.template(one)  # checks what the filters read
+        bounds = Bounds(store, swarm_scheduler, before)
+        for service in bounds.services.values() if swarm_scheduler.filters else ():
+            bounds.template(service)  # rejects filters that read the tasks of a node
+        # Computing this property checks its preconditions.
         bounds.floating  # noqa: B018
     except _NotCovered:
         return None
     return bounds
 
 
-def _float(one: ServiceBounds, tasks: Iterable[Task]) -> None:
+def _make_floating(service: ServiceBounds, tasks: Iterable[Task]) -> None:
     """Make fixed tasks floating."""
     nodes = {task.id: task.node_id for task in tasks}
-    one.hosts |= frozenset(nodes.values())
-    one.fixed = [task for task in one.fixed if task.id not in nodes]
+    service.floating_nodes |= frozenset(nodes.values())
+    service.fixed = [task for task in service.fixed if task.id not in nodes]
 
 
 def _without_gang(policy: Policy) -> Policy:
     return attrs.evolve(policy, is_gang=False, gang_size=0)
 
 
-def _is_restarted(one: ServiceBounds) -> bool:
-    tasks = (replace(task, spec=one.service.spec.task) for task in one.tasks[:1])
-    return is_pinned(one.service) or all(should_restart(t, [t]) for t in (*tasks, *one.fixed))
+def _is_restarted(service: ServiceBounds) -> bool:
+    """Return whether the restart policy replaces a lost task. It is True for a pinned service."""
+    tasks = (replace(task, spec=service.stored.spec.task) for task in service.tasks[:1])
+    return is_pinned(service.stored) or all(
+        should_restart(t, [t]) for t in (*tasks, *service.fixed)
+    )
 
 
-def _has_known_homes(one: ServiceBounds) -> bool:
-    homes = (one.homes or ())[: one.wanted]
-    return len(homes) == one.wanted and all(homes) and homes == one.service.slot_nodes[: one.wanted]
+def _has_known_slot_nodes(service: ServiceBounds) -> bool:
+    """Return whether every sticky slot has a node, which is the same in every order."""
+    slot_nodes = (service.slot_nodes or ())[: service.wanted]
+    return (
+        len(slot_nodes) == service.wanted
+        and all(slot_nodes)
+        and slot_nodes == service.stored.slot_nodes[: service.wanted]
+    )
 
 
-def _homes_of(demand: Demand, one: ServiceBounds) -> frozenset[str]:
-    """Return the node of a global service's task or a sticky slot, if the task may be there."""
+def _bound_node(demand: Demand, service: ServiceBounds) -> frozenset[str]:
+    """Return the node of a global service's task or of a sticky slot, as a set. The set is empty if
+    no floating task of the service can be on that node."""
     task = demand.group.task
-    return one.hosts & {task.node_id or one.service.slot_nodes[task.slot - 1]}
+    return service.floating_nodes & {task.node_id or service.stored.slot_nodes[task.slot - 1]}
 
 
-def _emptied(info: NodeInfo) -> NodeInfo:
+def _without_tasks(info: NodeInfo) -> NodeInfo:
     return NodeInfo(info.index, info.node, info.class_id)
 
 
-def _size(network: Network) -> int:
+def _address_count(network: Network) -> int:
+    """Return the number of usable addresses in the smallest pool of a network."""
     pools = (ip_network(one.range or one.subnet, strict=False) for one in network.ipam)
     return min(pool.num_addresses for pool in pools) - 2

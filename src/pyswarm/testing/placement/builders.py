@@ -13,7 +13,7 @@ from pyswarm.scheduler.lookup import label_values, not_found
 LabelValue = str | int | bool
 LabelValues = LabelValue | Iterable[LabelValue]
 Where = str | Iterable[str] | Mapping[str, LabelValues]
-"""Nodes, by a name, names, or labels with the value (or one of the values) that each must have."""
+"""A selection of nodes: a name, several names, or a mapping from labels to their allowed values."""
 
 
 class NodeKeys(TypedDict, total=False):
@@ -61,8 +61,8 @@ class ServiceKeys(TypedDict, total=False):
 
 def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
     """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``."""
-    (made,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
-    return made
+    (built,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
+    return built
 
 
 def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Node, ...]:
@@ -73,31 +73,32 @@ def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Nod
 def service(name: str, **keys: Unpack[ServiceKeys]) -> ServiceSpec:
     """Return a service from plan file keys: ``service("web", replicas=6, reserve_cpu=0.5)``."""
     document = {"services": [{"name": name, **keys}]}
-    (made,) = parse_plan(document, f"service {name!r}").services
-    return made
+    (spec,) = parse_plan(document, f"service {name!r}").services
+    return spec
 
 
 def select(among: Collection[Node], where: Where) -> list[Node]:
-    """Return the nodes that ``where`` means. Each name, label and value in it must match a node."""
+    """Return the nodes that ``where`` selects. Each name, label and value in it must match a
+    node."""
     if not isinstance(where, Mapping):
-        found: dict[str, Node] = {}
+        by_id: dict[str, Node] = {}
         for name in [where] if isinstance(where, str) else where:
-            named = {one.id: one for one in among if name in (one.hostname, one.id)}
+            named = {node.id: node for node in among if name in (node.hostname, node.id)}
             if not named:
-                known = (one.hostname or one.id for one in among)
+                known = (node.hostname or node.id for node in among)
                 raise not_found(f"there is no node {name!r}", str(name), known)
-            found |= named
-        return list(found.values())
+            by_id |= named
+        return list(by_id.values())
     selected = list(among)
     for label, wanted in where.items():
         values = label_values(among, label)
-        texts = [*map(_text, wanted if _is_several(wanted) else [wanted])]  # type: ignore[arg-type]
-        if not texts:
+        strings = [*map(_text, wanted if _is_several(wanted) else [wanted])]  # type: ignore[arg-type]
+        if not strings:
             raise InvalidArgument(f"the list of values for the label {label!r} is empty")
-        for text in texts:
+        for text in strings:
             if text not in values.values():
                 raise not_found(f"no node has {label}={text}", text, filter(None, values.values()))
-        selected = [one for one in selected if values[one.id] in texts]
+        selected = [node for node in selected if values[node.id] in strings]
     if not selected:
         raise NotFound(f"no node has {describe(where)}")
     return selected

@@ -1,4 +1,5 @@
-"""Checks a custom filter or strategy for the mistakes that a swarm would contain silently.
+"""Checks a custom filter or strategy for mistakes that the scheduler's guards would hide in a
+swarm.
 
 The plug-in is called directly, without the scheduler's guards, for every pair of a node and a task
 of a fleet that the built-in scheduler has placed.
@@ -19,7 +20,7 @@ from pyswarm.scheduler.strategy import as_score, strategy_of
 from pyswarm.testing.placement.builders import node, service
 from pyswarm.testing.placement.fleets import Fleet
 
-SLOTS_MAX = 3  # the tasks of each service that are asked about
+SLOTS_MAX = 3  # the number of tasks of each service for which the plug-in is called
 
 
 class PluginCall(NamedTuple):
@@ -36,9 +37,10 @@ def check_plugin(plugin: Filter | FilterFunction | Strategy, fleet: Fleet | None
     """Assert that a filter or strategy is fit for a swarm.
 
     It must not raise, must return a usable result (not None or NaN), must not change its arguments,
-    must answer the same whatever it was asked before, and must keep the promise of ``by_shape``.
-    It is asked about sample nodes and services, some without labels or resources, and about those
-    of ``fleet``. Pass a fleet to reach the code for the labels that your plug-in reads.
+    must return the same result regardless of earlier calls, and must keep the promise of
+    ``by_shape``. It is called with sample nodes and services, some without labels or resources, and
+    with the nodes and services of ``fleet``. Pass a fleet to reach the code for the labels that
+    your plug-in reads.
 
     Raises:
         InvalidArgument: the object is neither a filter nor a strategy, or is asynchronous.
@@ -47,8 +49,8 @@ def check_plugin(plugin: Filter | FilterFunction | Strategy, fleet: Fleet | None
     given: Any = plugin
     is_strategy = hasattr(plugin, "score")
     checked: Any = strategy_of(given) if is_strategy else as_filter(given)
-    for one in [_samples(), *([fleet] if fleet is not None else [])]:
-        problem = next(_problems(checked, is_strategy, _questions(one)), None)
+    for sample in [_samples(), *([fleet] if fleet is not None else [])]:
+        problem = next(_problems(checked, is_strategy, _plugin_calls(sample)), None)
         if problem is not None:
             text, cause = problem
             kind = "strategy" if is_strategy else "filter"
@@ -73,10 +75,10 @@ def _samples() -> Fleet:
     return Fleet(nodes, services)
 
 
-def _questions(fleet: Fleet) -> list[PluginCall]:
+def _plugin_calls(fleet: Fleet) -> list[PluginCall]:
     plan = Fleet(fleet.nodes, fleet.services, networks=fleet.networks).plan
     scheduler = plan.scheduler
-    tasks = [*(one.task for one in plan.assignments), *(one.task for one in plan.pending)]
+    tasks = [*(entry.task for entry in plan.assignments), *(entry.task for entry in plan.pending)]
     distinct = {(task.service_id, task.slot): task for task in tasks if task.slot <= SLOTS_MAX}
     groups = [
         scheduler.group_of(t if not t.slot else replace(t, node_id="")) for t in distinct.values()
@@ -85,7 +87,7 @@ def _questions(fleet: Fleet) -> list[PluginCall]:
 
 
 def _problems(
-    plugin: Any, is_strategy: bool, questions: list[PluginCall]
+    plugin: Any, is_strategy: bool, calls: list[PluginCall]
 ) -> Iterator[tuple[str, Exception | None]]:
     ask: Callable[[Any, PluginCall], object] = _score if is_strategy else _verdict
     try:
@@ -93,44 +95,44 @@ def _problems(
     except Exception:  # it holds a lock or a connection, for example
         untouched = plugin
     answers = []
-    question = None
+    call = None
     try:
-        for question in questions:
-            before = _contents(question)
-            answers.append(ask(plugin, question))
-            for name, value in _contents(question).items():
+        for call in calls:
+            before = _contents(call)
+            answers.append(ask(plugin, call))
+            for name, value in _contents(call).items():
                 if value != before[name]:
-                    yield f"changed {name} when it was asked about {question}", None
+                    yield f"changed {name} when it was asked about {call}", None
         for subject in (untouched, plugin):
-            for question, first in zip(questions[::-1], answers[::-1], strict=True):
-                if (again := ask(subject, question)) != first:
-                    text = f"answered {first} and then {again} for {question}"
+            for call, first in zip(calls[::-1], answers[::-1], strict=True):
+                if (again := ask(subject, call)) != first:
+                    text = f"answered {first} and then {again} for {call}"
                     yield f"keeps state, or reads a clock or random numbers: it {text}", None
     except Exception as error:
-        yield f"failed for {question}: {type(error).__name__}: {error}", error
+        yield f"failed for {call}: {type(error).__name__}: {error}", error
     if is_strategy and getattr(plugin, "by_shape", False):
         firsts: dict[Hashable, tuple[PluginCall, object]] = {}
-        for question, answer in zip(questions, answers, strict=True):
-            key = (question.node.id, question.group.shape.needs)
-            other, expected = firsts.setdefault(key, (question, answer))
+        for call, answer in zip(calls, answers, strict=True):
+            key = (call.node.id, call.group.shape.needs)
+            other, expected = firsts.setdefault(key, (call, answer))
             if answer != expected:
-                text = f"scored {expected} for {other} and {answer} for {question}"
+                text = f"scored {expected} for {other} and {answer} for {call}"
                 yield f"declares by_shape, but {text}, whose tasks have the same needs", None
 
 
-def _score(plugin: Strategy, question: PluginCall) -> object:
-    score: tuple[object, ...] = as_score(plugin.score(*question))
+def _score(plugin: Strategy, call: PluginCall) -> object:
+    score: tuple[object, ...] = as_score(plugin.score(*call))
     for part in score:
         if not isinstance(part, Real | str) or part != part:
             raise TypeError(f"the score contains {_shown(part)}, expected numbers")
     return score
 
 
-def _verdict(plugin: Filter, question: PluginCall) -> object:
-    answer: object = plugin.check(*question)
+def _verdict(plugin: Filter, call: PluginCall) -> object:
+    answer: object = plugin.check(*call)
     if answer is None or answer != answer or inspect.iscoroutine(answer):
         raise TypeError(f"the result is {_shown(answer)}, expected True or False")
-    for text in () if answer else (plugin.explain(1), plugin.missing(*question)):
+    for text in () if answer else (plugin.explain(1), plugin.missing(*call)):
         if not isinstance(text, str):
             raise TypeError(f"an explanation is {_shown(text)}, expected a string")
     return bool(answer)
@@ -143,16 +145,16 @@ def _shown(value: object) -> str:
     return repr(value)
 
 
-def _contents(question: PluginCall) -> dict[str, object]:
-    """Return a copy of all that a plug-in could change through its arguments."""
-    objects = {"group": question.group, "node": question.node}
-    others = (one for one in question.group.cluster.nodes if one is not question.node)
-    found: dict[str, object] = {
-        f"{name}.{slot}": copy(value) if type(value := getattr(one, slot)) is dict else value
-        for name, one in objects.items()
-        for slot in one.__slots__  # type: ignore[attr-defined]
+def _contents(call: PluginCall) -> dict[str, object]:
+    """Return a copy of everything that a plug-in could change through its arguments."""
+    objects = {"group": call.group, "node": call.node}
+    others = (info for info in call.group.cluster.nodes if info is not call.node)
+    contents: dict[str, object] = {
+        f"{name}.{slot}": copy(value) if type(value := getattr(argument, slot)) is dict else value
+        for name, argument in objects.items()
+        for slot in argument.__slots__  # type: ignore[attr-defined]
     }
-    found["another node"] = [
+    contents["another node"] = [
         (o.active_tasks, o.nano_cpus, o.memory_bytes, *o.tasks) for o in others
     ]
-    return found
+    return contents

@@ -32,8 +32,8 @@ _SPACE = re.compile(r"\s*")
 
 def document(data: object, where: str = "document") -> Fleet:
     """Return a fleet from a parsed plan file, with its existing tasks and strategy."""
-    read = parse_plan(data, where)
-    return Fleet(read.nodes, read.services, existing=read.existing, strategy=read.strategy)
+    parsed = parse_plan(data, where)
+    return Fleet(parsed.nodes, parsed.services, existing=parsed.existing, strategy=parsed.strategy)
 
 
 def load(
@@ -51,8 +51,8 @@ def load(
     ``plan`` is a plan file. ``nodes`` has the output of ``docker node inspect``, or is a plan file
     whose nodes alone are used. ``stack`` is a stack file, or several that override each other. Its
     services have the names that the file gives them, or ``NAME_service`` if you pass the stack's
-    ``name``. ``env`` has its variables, by default those of the process. The contents of secrets
-    and configs need not exist.
+    ``name``. ``env`` has the variables for the stack file, by default the environment of the
+    process. The contents of secrets and configs need not exist.
 
     Raises:
         InvalidArgument: a file cannot be read or has a mistake. The message has its name and line.
@@ -60,24 +60,26 @@ def load(
     check_keywords(load, options)
     if plan is None and not nodes and not stack:
         raise InvalidArgument("no file was given", hint="pass a plan file, nodes= or stack=")
-    read = PlanInput((), ())
+    parsed = PlanInput((), ())
     if plan is not None:
-        read = parse_plan(read_document(_read(plan), os.fspath(plan)), os.fspath(plan))
+        parsed = parse_plan(read_document(_read(plan), os.fspath(plan)), os.fspath(plan))
     # A node that was saved twice counts once, in its later state.
     listed = {node.id: node for path in _paths(nodes) for node in _nodes_in(path)}
     services, networks = _stack(_paths(stack), name, env, dialect) if stack else ([], [])
-    options.setdefault("strategy", read.strategy)
+    options.setdefault("strategy", parsed.strategy)
     return Fleet(
-        [*read.nodes, *listed.values()],
-        [*read.services, *services],
-        existing=read.existing,
+        [*parsed.nodes, *listed.values()],
+        [*parsed.services, *services],
+        existing=parsed.existing,
         networks=networks,
         **options,
     ).settled()
 
 
 def _paths(files: File | Sequence[File]) -> list[str]:
-    return [os.fspath(one) for one in ([files] if isinstance(files, str | os.PathLike) else files)]
+    return [
+        os.fspath(path) for path in ([files] if isinstance(files, str | os.PathLike) else files)
+    ]
 
 
 def _contents(path: File) -> bytes:
@@ -97,14 +99,14 @@ def _nodes_in(path: str) -> Sequence[Node]:
     if _PLAN_KEY.search(text) and '"ID"' not in text:
         return parse_plan(read_document(text, path), path).nodes
     refuse_comments(text, path)
-    found = [_node(data, path, line) for line, data in _objects(text, path)]
-    if not found:
+    nodes = [_node(data, path, line) for line, data in _objects(text, path)]
+    if not nodes:
         raise refusal(path, 0, "the file lists no node", INSPECT_HINT)
-    return found
+    return nodes
 
 
 def _objects(text: str, path: str) -> Iterator[tuple[int, object]]:
-    """Yield the items of a series of JSON lists or objects, as ``>>`` and ``--format`` leave them,
+    """Yield the items of a series of JSON lists or objects, as written by ``>>`` or ``--format``,
     each with the line on which its document begins."""
     decoder, end, line = json.JSONDecoder(), 0, 1
     counted = 0
@@ -150,5 +152,6 @@ def _stack(
     )
     prefix = "" if name else f"{UNNAMED}_"
     services = [attrs.evolve(s, name=s.name.removeprefix(prefix)) for s in stack.services.values()]
-    services.sort(key=lambda spec: spec.name)  # a swarm creates them at once, and serves by name
+    # A swarm creates them at once, and places them in the order of their names.
+    services.sort(key=lambda spec: spec.name)
     return services, [Network(key, spec) for key, spec in stack.networks.items()]

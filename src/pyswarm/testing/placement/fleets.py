@@ -1,8 +1,9 @@
 """Fleets: immutable descriptions of a swarm, which the real reconcilers bring to rest.
 
 A fleet is a history of steps (:mod:`~pyswarm.testing.placement.history`). The first step creates
-the services that the fleet was made with: the global ones, then the others in order. Each change is
-one more step, which meets the swarm at rest. The plan shows the steps since :meth:`Fleet.settled`.
+the services that the fleet was made with: first the global services, then the others in order. Each
+change is one more step, which begins when the swarm is at rest. The plan shows the steps since
+:meth:`Fleet.settled`.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
 from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
 
-BATCH_TASKS_MAX = 500  # created in one turn, which also has room for placing them
+BATCH_TASKS_MAX = 500  # the tasks created in one turn, few enough for it to place them too
 
 
 class FleetOptions(TypedDict, total=False):
@@ -74,10 +75,10 @@ class Fleet:
 
     Changes take effect in the order of the calls, and the swarm comes to rest after each. Nothing
     runs in a new fleet except ``existing``, so call :meth:`settled` before a change that should
-    meet running tasks, such as an update or the loss of a node.
+    affect running tasks, such as an update or the loss of a node.
 
-    :attr:`plan` shows the result if tasks start and stop at once. Assertions must also hold if they
-    do so in any other order, unless the fleet comes from :meth:`ignoring_timing`.
+    :attr:`plan` shows the result if tasks start and stop at once. Assertions must also pass if
+    tasks start and stop in any other order, unless the fleet comes from :meth:`ignoring_timing`.
     """
 
     def __init__(
@@ -113,7 +114,8 @@ class Fleet:
 
     @cached_property
     def _step(self) -> Step:
-        """The last step. A change sets it; that of a new fleet creates its services."""
+        """The last step. A change sets it. In a new fleet, it is the step that creates the
+        services."""
         nodes, specs = self.nodes, self.services
         first = [self._deployment(spec) for spec in specs if _is_global(spec)]
 
@@ -182,7 +184,8 @@ class Fleet:
 
     @cached_property
     def plan(self) -> Plan:
-        """Where all tasks are once the swarm is at rest. Its ``assignments`` are the new ones."""
+        """Where all tasks are once the swarm is at rest. Its ``assignments`` are the newly placed
+        tasks."""
         steps: list[Step] = []
         fleet: Fleet | None = self
         while fleet is not None and fleet._step is not self._base:
@@ -194,8 +197,8 @@ class Fleet:
 
     @property
     def missing(self) -> Mapping[str, int]:
-        """How many tasks each incomplete service lacks, by name: those that wait for a place, and
-        those that its restart policy does not replace."""
+        """How many tasks each incomplete service lacks, by name. This counts pending tasks, and
+        tasks that the restart policy does not replace."""
         preview = self._preview
         return missing_tasks(preview.store, preview.incomplete())
 
@@ -251,7 +254,7 @@ class Fleet:
         changed._description, changed._previous = None, self
         return changed
 
-    def _described(self, nodes: Iterable[Node], specs: Iterable[ServiceSpec]) -> Fleet:
+    def _with_description(self, nodes: Iterable[Node], specs: Iterable[ServiceSpec]) -> Fleet:
         """Return a new fleet with other nodes and services."""
         changed = self._copy()
         changed._describe(tuple(nodes), tuple(specs))
@@ -265,7 +268,7 @@ class Fleet:
     def lose(self, *names: str, **labels: LabelValues) -> Fleet:
         """Take nodes down, by name or all with these labels; their tasks are lost. The plan assumes
         that the managers keep their quorum, which :meth:`assert_survives` checks."""
-        return self._change(names, labels, lambda one: replace(one, state=NodeState.DOWN))
+        return self._change(names, labels, lambda node: replace(node, state=NodeState.DOWN))
 
     def drain(self, *names: str, **labels: LabelValues) -> Fleet:
         """Drain nodes; their tasks stop and go elsewhere."""
@@ -278,29 +281,29 @@ class Fleet:
     def restore(self, *names: str, **labels: LabelValues) -> Fleet:
         """Make nodes ready and active again; no task moves to them by itself."""
 
-        def up(one: Node) -> Node:
-            return replace(_with_availability(Availability.ACTIVE, one), state=NodeState.READY)
+        def up(node: Node) -> Node:
+            return replace(_with_availability(Availability.ACTIVE, node), state=NodeState.READY)
 
         return self._change(names, labels, up)
 
     def add(self, *more: Node) -> Fleet:
         """Add nodes."""
         if self._description is not None:
-            return self._described((*self.nodes, *more), self.services)
+            return self._with_description((*self.nodes, *more), self.services)
         return self._then([NodeChanges(requests.add_nodes, more)], Wanted(self._wanted, nodes=more))
 
     def chosen(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> list[str]:
-        """Return the names of nodes: those named, and those with all of these labels."""
-        return [one.hostname for one in self._select(names, labels).values()]
+        """Return the host names of the nodes that are in ``names`` or have all of these labels."""
+        return [node.hostname for node in self._select(names, labels).values()]
 
     def _select(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> dict[str, Node]:
         inventory = self._wanted.inventory()
-        nodes, found = inventory.nodes, []
+        nodes, selected = inventory.nodes, []
         for name in names:
             named = [nodes[id] for id in (*inventory.hosts.get(name, ()), name) if id in nodes]
-            found += named or select(nodes.values(), name)  # raises, with the nearest name
-        found += select(nodes.values(), labels) if labels else ()
-        return {one.id: one for one in found}
+            selected += named or select(nodes.values(), name)  # raises, with the nearest name
+        selected += select(nodes.values(), labels) if labels else ()
+        return {node.id: node for node in selected}
 
     def _change(
         self,
@@ -311,12 +314,14 @@ class Fleet:
         if not names and not labels:
             raise InvalidArgument("which nodes?", hint='name them, or give a label: rack="1"')
         old = self._select(names, labels)
-        new = {id: change(one) for id, one in old.items()}
+        new = {id: change(node) for id, node in old.items()}
         # A loss that is undone before it was applied would stop none of the existing tasks.
         if self._description is not None and not any(
             is_invalid_node(old[task.node_id]) for task in self._given if task.node_id in old
         ):
-            return self._described((new.get(one.id, one) for one in self.nodes), self.services)
+            return self._with_description(
+                (new.get(node.id, node) for node in self.nodes), self.services
+            )
         nodes = tuple(new.values())
         return self._then(
             [NodeChanges(requests.set_nodes, nodes)], Wanted(self._wanted, nodes=nodes)
@@ -330,19 +335,21 @@ class Fleet:
         given = {spec.name: spec for spec in map(_spec_of, specs)}
         present = self._wanted.inventory().services
         changed = [spec for name, spec in given.items() if present.get(name) != spec]
-        # A service that has never run has no task to update, so its new spec is its first one.
-        first = {
+        # A service that has never run has no task to update, so it is created with the new spec.
+        redefined = {
             spec.name: spec
             for spec in changed
             if spec.name in present and self._has_never_run(spec.name)
             if not _is_scaled(present[spec.name], spec)
         }
-        changed = [spec for spec in changed if spec.name not in first]
+        changed = [spec for spec in changed if spec.name not in redefined]
         wanted = list(changed)
         changed.sort(key=lambda spec: spec.name in present or not _is_global(spec))
         fleet = self
-        if first:
-            fleet = self._described(self.nodes, (first.get(s.name, s) for s in self.services))
+        if redefined:
+            fleet = self._with_description(
+                self.nodes, (redefined.get(s.name, s) for s in self.services)
+            )
         if not changed:
             return fleet
         actions = [self._deployment(spec) for spec in changed]
@@ -361,7 +368,9 @@ class Fleet:
         """Remove a service, which frees the room of its tasks."""
         removed = self._service(name)
         if self._has_never_run(name):
-            return self._described(self.nodes, (s for s in self.services if s is not removed))
+            return self._with_description(
+                self.nodes, (s for s in self.services if s is not removed)
+            )
         return self._then([partial(requests.remove, name)], Wanted(self._wanted, removed=[name]))
 
     def _service(self, name: str) -> ServiceSpec:
@@ -370,15 +379,15 @@ class Fleet:
             raise not_found(f"service {name} is not in the fleet", name, specs)
         return specs[name]
 
-    # -- questions
+    # -- queries and assertions
 
     def capacity(self, name: str, *, limit: int = 10_000) -> int:
-        """Return how many replicas a service could have beside all others, at most ``limit``. This
-        measures room, so an admission function's quota does not apply.
+        """Return how many replicas a service could have beside all other services, at most
+        ``limit``. This measures room, so an admission function's quota does not apply.
 
-        If the number depends on timing, this is the smallest. If there are too many orders of
-        events to try, it warns, and returns a number that is proved to fit or, without any proof,
-        the smallest that it has found.
+        If the number depends on timing, the smallest number is returned. If there are too many
+        orders of events to try, this method warns. It then returns a number that is proved to fit
+        or, without any proof, the smallest number that it has found.
         """
         fleet = self.settled()
         spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
@@ -405,7 +414,8 @@ class Fleet:
         return capacity
 
     def _fill_with(self, spec: ServiceSpec, limit: int) -> tuple[int, Preview]:
-        """Scale a service up until a task finds no room. Return its placed tasks, and the swarm."""
+        """Scale a service up until a task finds no room. Return the number of its placed tasks, and
+        the resulting swarm."""
         labels = {key: value for key, value in spec.labels.items() if key != GANG}
         preview = self._new_preview(admits=False)
         preview.scheduler.may_evict = False
@@ -424,7 +434,8 @@ class Fleet:
         quorum. The error describes a smallest case that fails.
 
         ``any_of`` is ``"node"``, or a label whose values fail as a whole, such as ``"zone"``. Nodes
-        without that label are never lost. With ``services``, only these need to be complete.
+        without that label are never lost. If ``services`` is given, only those services need all
+        their tasks.
         """
         __tracebackhide__ = True
         losses = self._losses(services)
@@ -434,9 +445,9 @@ class Fleet:
             raise AssertionError(f"{failure.description}, {failure.quorum}")
         after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
         if failure.outcome is None:
-            raise after._incomplete(failure.description, losses.services)
+            raise after._incomplete_error(failure.description, losses.services)
         with in_order(failure.outcome.order):
-            raise after._at(failure.outcome)._incomplete(failure.description, losses.services)
+            raise after._at(failure.outcome)._incomplete_error(failure.description, losses.services)
 
     def weakest_point(self, name: str) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves a service short of tasks,
@@ -455,19 +466,21 @@ class Fleet:
         """Assert that every step of the rolling updates to these specs finds room, and that no
         other service loses tasks for good. The services must exist."""
         __tracebackhide__ = True
-        names = [self._service(one.name).name for one in (spec, *more)]
+        names = [self._service(updated.name).name for updated in (spec, *more)]
         after, before = self.settled().deploy(spec, *more), Counter(self.missing)
         after._assert_rolled_out(names, before)
         if self._ignores_timing:
             return
 
         def is_proved(bounds: Bounds) -> bool:
-            lacking = {id: one.wanted - one.least for id, one in bounds.services.items()}
+            lacking = {
+                id: service.wanted - service.least for id, service in bounds.services.items()
+            }
             return all(n <= (0 if id in names else before[id]) for id, n in lacking.items())
 
         @cache
         def missing_in_any_order() -> Counter[str]:
-            others = (Counter(self._at(one).missing) for one in self._step.other_outcomes())
+            others = (Counter(self._at(outcome).missing) for outcome in self._step.other_outcomes())
             return reduce(or_, others, before)
 
         def check(outcome: Outcome) -> None:
@@ -483,14 +496,14 @@ class Fleet:
         missing = self.missing
         names = [*updated, *(name for name in missing if missing[name] > missing_before[name])]
         if any(name in missing or name in self.unfinished_updates for name in names):
-            raise self._incomplete("after the update", names)
+            raise self._incomplete_error("after the update", names)
 
     def _losses(self, services: str | Iterable[str]) -> Losses:
         given = [services] if isinstance(services, str) else list(services)
         names = [self._service(name).name for name in given] or [s.name for s in self.services]
         return Losses(self._step, names, ignores_timing=self._ignores_timing)
 
-    def _incomplete(self, when: str, names: Iterable[str]) -> AssertionError:
+    def _incomplete_error(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates
         problems, details = [], []
         for name in dict.fromkeys(names):

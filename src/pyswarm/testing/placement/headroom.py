@@ -1,9 +1,17 @@
 """Proves that tasks find room, whatever the order of events and the strategy.
 
-A task stays pending only if other tasks block every node that could take it. To block a node, they
-must use up one of the resources that the task needs there. Measure these other tasks by their
-number, or by one resource that they reserve. Blocking a node then has a minimum cost in that
-measure. If the costs of all nodes add up to more than the other tasks have, the task finds room.
+A task stays pending only if other tasks *block* every node that could take it. To block a node,
+they must use up one of the resources that the task needs there. The proof is a counting argument:
+
+* Choose a *measure* for tasks: either their number, or the amount of one resource that they
+  reserve.
+* The *cost* of a node is the smallest total measure of any tasks that block it.
+* If the costs of all nodes add up to more than the total measure of the other tasks, then some node
+  is not blocked, and the task finds room.
+
+For example, a task needs 2 CPUs, and three nodes have 4 free CPUs each. If all other tasks reserve
+2 CPUs too, it takes two of them to block a node, and six to block all nodes. So the task finds room
+beside any five of them. Every measure gives a valid bound, and the best bound is used.
 
 Host ports, a limit of replicas per node and constraints on neighbours count as resources too.
 """
@@ -22,23 +30,26 @@ from pyswarm.model.resources import UNIT
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 
 UNLIMITED = 1 << 128  # more than any amount of a resource
-SIZES_MAX = 4096  # cached sizes of tasks
+SIZES_MAX = 4096  # the number of task sizes in each cache
 
 Resource = tuple[str, object]
+"""A kind of resource, and a key within that kind, such as a port or a service id."""
 TASKS: Resource = ("tasks", "")
 CPUS: Resource = ("cpus", "")
 MEMORY: Resource = ("memory", "")
 NEIGHBOURS: Resource = ("neighbours", "")
 
 Size = frozenset[tuple[Resource, int]]
+"""The amount of each resource that one task takes from its node."""
 Price = tuple[int, int, int]
-"""The step in which tasks take a resource, and their lowest measure per amount of it, as a
-numerator and a denominator. The step is 0 if they take none."""
+"""How cheaply tasks can use up a resource, as ``(step, numerator, denominator)``. Every task takes
+a multiple of ``step``, which is 0 if no task takes the resource. The fraction is the lowest ratio,
+among the tasks, of a task's measure to the amount of the resource that it takes."""
 
 
 @attrs.frozen(eq=False)
 class Demand:
-    """Equal tasks of one service whose nodes are not known."""
+    """Interchangeable tasks of one service, whose nodes depend on the order of events."""
 
     group: TaskGroup
     nodes: frozenset[str]
@@ -47,7 +58,7 @@ class Demand:
     """What each task takes from its node."""
 
     def limited_to(self, replicas: int) -> Demand:
-        """Return the demand with at most so many tasks of the service on each node."""
+        """Return the demand with at most ``replicas`` tasks of the service on each node."""
         group = copy(self.group)
         group.max_replicas = min(group.max_replicas or replicas, replicas)
         return Demand(group, self.nodes, self.size | {(("replicas", group.service_id), 1)})
@@ -67,7 +78,8 @@ def size_of(group: TaskGroup) -> Size:
 
 
 class Headroom:
-    """The room that the tasks in ``scheduler`` leave. They must stay on their nodes."""
+    """The room that the tasks in ``scheduler`` leave free. These tasks must be fixed, that is, on
+    the same node in every order of events."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -84,48 +96,57 @@ class Headroom:
         without: Collection[str] = (),
         within: Collection[str] | None = None,
     ) -> int:
-        """Return how many tasks of ``demand``, up to ``enough``, certainly find room beside so many
-        tasks of the ``others``. ``without`` and ``within`` restrict the nodes."""
+        """Return how many tasks of ``demand`` certainly find room, up to ``enough``.
+
+        ``others`` has the number of competing tasks of each demand. The nodes in ``without`` are
+        not used, and if ``within`` is given, only its nodes are used.
+        """
         rivals = [
             (other.size, count)
             for other, count in others.items()
             if count and other is not demand and not other.nodes.isdisjoint(demand.nodes)
         ]
-        sizes, found = frozenset([size for size, _ in rivals]), 0
+        sizes, best = frozenset([size for size, _ in rivals]), 0
         resources, spare = self._spare(demand)
         nodes = [id for id in (spare if within is None else within) if id in spare]
         nodes = [id for id in nodes if id not in without]
         limit = ("replicas", demand.group.service_id)
-        for measure, own in _measures(demand.size):
+        for measure, own_measure in _measures(demand.size):
             costs, _ = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
+            # The demand's own tasks must pay the part of the cost that the rivals cannot. That
+            # many of them are placed before every node is blocked.
             cost = sum([costs[id] for id in nodes])
             cost -= sum([count * _amounts(size).get(measure, 0) for size, count in rivals])
             limits = []
             if limit in resources:
                 limits = [(costs[id], spare[id][resources.index(limit)] + 1) for id in nodes]
-            if (found := max(found, _fewest_to_pay(cost, own, limits))) >= enough:
+            if (best := max(best, _fewest_to_pay(cost, own_measure, limits))) >= enough:
                 return enough
-        return found
+        return best
 
     def blockers(self, demand: Demand, sizes: frozenset[Size]) -> tuple[dict[str, int], int]:
-        """Return the fewest tasks of these sizes that block each node, and their sum."""
+        """Return for each node the fewest tasks of these sizes that block it for ``demand``, and
+        the sum over all nodes."""
         return self._costs(demand, self._prices(self._spare(demand)[0], demand.size, sizes, TASKS))
 
     def most(self, demand: Demand, nodes: Collection[str], others: Mapping[Demand, int]) -> int:
-        """Return how many tasks of ``demand`` can be on ``nodes`` at most, if so many tasks of the
-        ``others`` are on these nodes too."""
+        """Return how many tasks of ``demand`` can be on ``nodes`` at most. ``others`` has the
+        number of tasks of other demands that are certainly on these nodes too."""
         infos = [self._scheduler.by_id[id] for id in nodes]
-        found = sum(_capacity(info, demand.group) for info in infos)
-        for resource, own in demand.size:
+        capacity = sum(_capacity(info, demand.group) for info in infos)
+        for resource, amount in demand.size:
             if resource in (CPUS, MEMORY) or resource[0] == "generic":
                 free = sum(max(_free(info, resource), 0) for info in infos)
-                free -= sum(n * _amounts(one.size).get(resource, 0) for one, n in others.items())
-                found = min(found, max(free, 0) // own)
-        return found
+                free -= sum(
+                    n * _amounts(other.size).get(resource, 0) for other, n in others.items()
+                )
+                capacity = min(capacity, max(free, 0) // amount)
+        return capacity
 
     def _spare_amounts(self, demand: Demand) -> tuple[tuple[Resource, ...], dict[str, list[int]]]:
-        """Return the resources that a task needs, and for each node that can take it, how much of
-        each the other tasks may take before it no longer can."""
+        """Return the resources that a task needs, and the spare amounts on each node that can take
+        it. The spare amount of a resource is the most that other tasks may take while the task
+        still fits."""
         scheduler, group = self._scheduler, demand.group
         resources: tuple[Resource, ...] = ()
         spare = {}
@@ -139,7 +160,11 @@ class Headroom:
     def _blocking_costs(
         self, demand: Demand, prices: tuple[Price, ...]
     ) -> tuple[dict[str, int], int]:
-        """Return the cost of blocking each node, and their sum."""
+        """Return the cost of blocking each node, and the sum of these costs.
+
+        A node is blocked through its cheapest resource. Tasks must take the smallest multiple of
+        that resource's step that exceeds the spare amount.
+        """
         costs = {}
         for node_id, amounts in self._spare(demand)[1].items():
             costs[node_id] = min(
@@ -160,15 +185,18 @@ def _amounts(size: Size) -> dict[Resource, int]:
 
 @lru_cache(SIZES_MAX)
 def _measures(size: Size) -> list[tuple[Resource, int]]:
-    measures = (one for one in size if one[0] in (CPUS, MEMORY) or one[0][0] == "generic")
+    """Return the measures to try for a task of this size, each with the task's own value."""
+    measures = (item for item in size if item[0] in (CPUS, MEMORY) or item[0][0] == "generic")
     return [(TASKS, 1), *sorted(measures)]
 
 
 def _fewest_to_pay(cost: int, each: int, limits: Iterable[tuple[int, int]]) -> int:
-    """Return the fewest tasks of a service that make up a cost, if ``each`` is their measure.
+    """Return the fewest tasks of a service that can pay ``cost``, if each has the measure ``each``.
 
-    ``limits`` has the cost of each node, and the number of tasks that reach the service's limit
-    there. These tasks block that node however much room it has.
+    For a service with a limit of replicas per node, ``limits`` has a pair for each node: its cost,
+    and the number of tasks that reach the limit there. That many tasks block the node however much
+    room it has, so they pay its whole cost. The nodes with the highest cost per task are used
+    first.
     """
     tasks = 0
     for node_cost, number in sorted(limits, key=lambda limit: -Fraction(*limit)):
@@ -182,13 +210,13 @@ def _fewest_to_pay(cost: int, each: int, limits: Iterable[tuple[int, int]]) -> i
 def _prices(
     resources: tuple[Resource, ...], own: Size, others: frozenset[Size], measure: Resource
 ) -> tuple[Price, ...]:
-    """Return the price of each resource that tasks of these sizes compete for."""
+    """Return the price of each resource, for tasks of the size ``own`` and the sizes ``others``."""
     prices = []
     for resource in resources:
         step, numerator, denominator = 0, 1, 0
         takers = [amounts for amounts in map(_amounts, others) if resource in amounts]
         # A constraint on neighbours never refers to the service's own tasks, and
-        # `_fewest_to_pay` accounts for a limit of replicas that only they can reach.
+        # `_fewest_to_pay` accounts for a limit of replicas that only those tasks can reach.
         if resource != NEIGHBOURS and (takers or resource[0] != "replicas"):
             takers.append(_amounts(own))
         for amounts in takers:
@@ -201,8 +229,8 @@ def _prices(
 
 
 def _needs(info: NodeInfo, group: TaskGroup) -> Iterator[tuple[Resource, int, int]]:
-    """Yield each resource that a task needs, with the amount of it that other tasks may take from
-    the node before the task no longer fits, and the number of such tasks that it is enough for."""
+    """Yield three values for each resource that a task of the group needs: the resource, its spare
+    amount on the node, and the number of the group's tasks that the free amount is enough for."""
     needs = group.shape.needs
     for resource, amount in ((CPUS, needs.nano_cpus), (MEMORY, needs.memory_bytes)):
         if amount:
@@ -226,10 +254,12 @@ def _needs(info: NodeInfo, group: TaskGroup) -> Iterator[tuple[Resource, int, in
 
 
 def _capacity(info: NodeInfo, group: TaskGroup) -> int:
+    """Return how many more tasks of the group fit on the node."""
     return max(min((tasks for _, _, tasks in _needs(info, group)), default=UNLIMITED), 0)
 
 
 def _free(info: NodeInfo, resource: Resource) -> int:
+    """Return the node's free amount of CPU, memory or a generic resource."""
     if resource in (CPUS, MEMORY):
         return info.nano_cpus if resource == CPUS else info.memory_bytes
     units = info.units.get(str(resource[1]))

@@ -1,11 +1,16 @@
-"""The history of a fleet: immutable states, of which the next costs only what its change does.
+"""The history of a fleet: immutable states, each computed incrementally from the previous state.
 
 A :class:`Step` is the swarm after one more request. It takes the running preview over from the step
 before it, instead of copying the swarm, and records the commits that follow. A step that is needed
 again after it has handed its preview on restores its store from these commits. So a series of
-changes never copies anything, and each further branch from one fleet copies the swarm once.
+changes never copies anything, and each further change to the same earlier fleet copies the swarm
+once.
 
-:class:`Wanted` has the nodes and specs as the test gave them, and is handed on in the same way.
+:class:`Wanted` has the nodes and specs as the test gave them, and passes its inventory to the next
+state in the same way.
+
+A *race* is an action whose result may depend on the order of events. A step is *certain* if every
+order is known to end in the same state.
 """
 
 from __future__ import annotations
@@ -36,7 +41,7 @@ from pyswarm.testing.placement.timing import (
 
 
 class Step:
-    """The swarm at rest after ``actions``, each of which is a request that meets a swarm at rest.
+    """The swarm at rest after ``actions``, which are requests. The swarm comes to rest before each.
 
     ``before`` is the previous step, or the store that a history begins with. Nothing is computed
     until :meth:`preview` is called.
@@ -60,7 +65,7 @@ class Step:
         self._bounds: Bounds | None = None
         self._has_bounds = False  # whether ``_bounds`` was computed
         self._search: OrderSearch | None = None
-        self._has_one_outcome = False  # whether a complete search has found no other
+        self._has_one_outcome = False  # whether a complete search has found no other outcome
 
     def then(self, actions: Sequence[Action]) -> Step:
         """Return the step that follows this one."""
@@ -115,8 +120,9 @@ class Step:
         return self._origin is None or self._has_one_outcome
 
     def _uncertain_steps(self, is_known: Callable[[Step], bool]) -> tuple[Step | None, list[Step]]:
-        """Return the last step that ``is_known``, and the steps after it. If there is none since
-        the state was last certain, return None and the steps from the first race on."""
+        """Return the last uncertain step for which ``is_known`` is true, and the steps after it. If
+        there is no such step since the state was last certain, return None and the steps from the
+        first race on."""
         steps: list[Step] = []
         step: Step | Store | None = self
         while isinstance(step, Step) and not step.is_certain:
@@ -134,7 +140,8 @@ class Step:
         return _with_commits(store, self.commits[: self._first_race[1]])
 
     def bounds(self) -> Bounds | None:
-        """Return what is proved for every order of events; None if the proofs do not apply."""
+        """Return the bounds that hold in every order of events, or None if the proofs do not
+        apply."""
         known, steps = self._uncertain_steps(attrgetter("_has_bounds"))
         scheduler = self.preview().scheduler
         if known is None and not steps:
@@ -156,17 +163,19 @@ class Step:
             )
             if not steps:
                 return
-            actions = [one for step in steps for one in (*step.actions, requests.resume_updates)]
+            actions = [
+                action for step in steps for action in (*step.actions, requests.resume_updates)
+            ]
             if known is not None and known._search is not None:
                 self._search = OrderSearch(known._search.found, actions, self.start)
             else:
                 assert steps[0]._first_race is not None
                 origin, first = Outcome(steps[0]._before_first_race()), steps[0]._first_race[0]
                 self._search = OrderSearch([origin], actions[first:], self.start)
-        own = state_of(self._restored())
+        previewed_state = state_of(self._restored())
         is_only_outcome = True
         for outcome in self._search:
-            if state_of(outcome.store) != own:
+            if state_of(outcome.store) != previewed_state:
                 is_only_outcome = False
                 yield outcome
         self._has_one_outcome = is_only_outcome
@@ -174,8 +183,8 @@ class Step:
     def check_other_orders(
         self, is_proved: Callable[[Bounds], bool], check: Callable[[Outcome], None]
     ) -> None:
-        """Extend an assertion that holds for :meth:`preview` to every order of events. Unless it
-        ``is_proved``, call ``check`` with each other outcome."""
+        """Extend an assertion that holds for :meth:`preview` to every order of events. Unless
+        ``is_proved`` accepts the bounds, call ``check`` with each other outcome."""
         __tracebackhide__ = True
         if self.is_certain or ((bounds := self.bounds()) is not None and is_proved(bounds)):
             return
@@ -191,6 +200,7 @@ class Step:
         return Step(outcome.store, (), self.start)
 
     def _restored(self) -> Store:
+        """Return a copy of the store after this step, rebuilt from the recorded commits."""
         if self._snapshot is None:
             steps: list[Step] = []
             origin: Step | Store = self
@@ -198,7 +208,9 @@ class Step:
                 if origin._snapshot is None:
                     steps.append(origin)
                 origin = origin._snapshot or origin._before
-            store = _with_commits(origin, (one for step in reversed(steps) for one in step.commits))
+            store = _with_commits(
+                origin, (commit for step in reversed(steps) for commit in step.commits)
+            )
             self._snapshot = self._before = store  # earlier steps may now be freed
         return self._snapshot
 
@@ -239,32 +251,33 @@ class Wanted:
 
     def changes(self) -> list[tuple[Sequence[Node], Sequence[ServiceSpec], Sequence[str]]]:
         """Return the nodes, the specs and the removed names of each change, oldest first."""
-        found = []
+        changes = []
         state: Wanted | None = self
         while state is not None:
-            found.append((state._nodes, state._services, state._removed))
+            changes.append((state._nodes, state._services, state._removed))
             state = state._before
-        return [*reversed(found)]
+        return [*reversed(changes)]
 
     def inventory(self) -> Inventory:
-        """Return everything that is wanted. It is valid until a later state is asked."""
+        """Return all nodes and services after this change. The result is valid only until this
+        method is called on a later state, which takes the object over."""
         changes: list[Wanted] = []
         state: Wanted | None = self
         while state is not None and state._inventory is None:
             changes.append(state)
             state = state._before
-        found = Inventory()
+        inventory = Inventory()
         if state is not None and state._inventory is not None:
-            found, state._inventory = state._inventory, None
+            inventory, state._inventory = state._inventory, None
         for change in reversed(changes):
             for node in change._nodes:
-                found.nodes[node.id] = node
-                found.hosts.setdefault(node.hostname, {})[node.id] = None
-            found.services.update((spec.name, spec) for spec in change._services)
+                inventory.nodes[node.id] = node
+                inventory.hosts.setdefault(node.hostname, {})[node.id] = None
+            inventory.services.update((spec.name, spec) for spec in change._services)
             for name in change._removed:
-                del found.services[name]
-        self._inventory = found
-        return found
+                del inventory.services[name]
+        self._inventory = inventory
+        return inventory
 
 
 class PlanOfSteps(Plan):
@@ -278,7 +291,7 @@ class PlanOfSteps(Plan):
         last.preview()  # a refused request is reported now
 
     def _at(self, outcome: Outcome) -> PlanOfSteps:
-        """Return the places of the tasks after another order of events."""
+        """Return the plan after another order of events."""
         return PlanOfSteps((), self._last.at(outcome), self._wanted)
 
     @cached_property
@@ -307,7 +320,7 @@ class PlanOfSteps(Plan):
 
     @cached_property
     def _placed_before(self) -> Mapping[str, Task]:
-        """The tasks that had a node before the first step, as far as a step changed them."""
+        """The tasks that had a node before the first step, and that one of the steps changed."""
         first: dict[str, Task | None] = {}
         for commit in (commit for step in self._steps for commit in step.commits):
             for change in commit.changes:
@@ -316,7 +329,7 @@ class PlanOfSteps(Plan):
         placed = map(requests.as_given, filter(is_placed, filter(None, first.values())))
         return {task.id: task for task in placed}
 
-    def _stays(self, task: Task) -> bool:
+    def _is_still_placed(self, task: Task) -> bool:
         now = self._last.preview().store.task(task.id)
         return now is not None and is_placed(now)
 
@@ -324,7 +337,7 @@ class PlanOfSteps(Plan):
     def assignments(self) -> tuple[Assignment, ...]:  # type: ignore[override]
         placed = (task for step in self._steps for task in step.placed)
         new = (task for task in placed if task.id not in self._placed_before)
-        return tuple(map(self._assignment, filter(self._stays, new)))
+        return tuple(map(self._assignment, filter(self._is_still_placed, new)))
 
     @cached_property
     def pending(self) -> tuple[PendingTask, ...]:  # type: ignore[override]
@@ -335,7 +348,11 @@ class PlanOfSteps(Plan):
     def lost(self) -> tuple[Assignment, ...]:  # type: ignore[override]
         store = self._last.preview().store
         unowned = map(requests.as_given, filter(is_placed, store.tasks_of_service("")))
-        gone = {task.id: task for task in self._placed_before.values() if not self._stays(task)}
+        gone = {
+            task.id: task
+            for task in self._placed_before.values()
+            if not self._is_still_placed(task)
+        }
         gone |= {task.id: task for task in unowned}
         lost = (task for task in gone.values() if is_invalid_node(store.node(task.node_id)))
         return tuple(map(self._assignment, sorted(lost, key=attrgetter("created_at", "slot"))))

@@ -1,7 +1,7 @@
 """Repeats the history of a fleet on a running swarm, for ``LocalSwarm.from_fleet``.
 
-The nodes join in the fleet's order, because that breaks ties between them. Each change then meets
-a swarm at rest, as it does in the fleet.
+The nodes join in the fleet's order, because that breaks ties between them. The swarm comes to rest
+before each change, as it does in the fleet.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ REST_MAX_S = 3600.0  # a rolling update with delays can take long, which is chea
 
 
 class Nodes(Protocol):
-    """What a replay needs of a ``LocalSwarm``."""
+    """The part of ``LocalSwarm`` that a replay uses."""
 
     names: tuple[str, ...]
     _node_ids: dict[str, str]
@@ -137,20 +137,20 @@ class Replay:
             for node in nodes:
                 await self._set_node(swarm, node)
             await self._lose(swarm, [node for node in nodes if node.state is NodeState.DOWN])
-            await _rest(swarm)
+            await _wait_for_rest(swarm)
             present = {service.name for service in await (await swarm.leader()).services.list()}
-            for spec in sorted(specs, key=lambda one: one.name in present or not _is_global(one)):
+            for spec in sorted(specs, key=lambda s: s.name in present or not _is_global(s)):
                 await _deploy(swarm, spec)
             for name in removed:
                 await (await (await swarm.leader()).services.get(name)).remove()
-                await _rest(swarm)
+                await _wait_for_rest(swarm)
         if self.founder not in self._nodes and len(swarm.managers) > 1:
             await self._remove_founder(swarm)
 
     async def _set_node(self, swarm: Nodes, node: Node) -> None:
         name = self._names[node.id]
         if name not in swarm.names:
-            # It takes no task before it has its labels and taints.
+            # The node joins paused, so that it gets no task before it has its labels and taints.
             await swarm._add(name, str(node.role), availability=Availability.PAUSE)
         elif node.state is not NodeState.DOWN and name not in map(swarm.name_of, swarm.nodes):
             await swarm.restart(name)
@@ -163,16 +163,16 @@ class Replay:
         for name in names:
             await swarm.crash(name)
         ids = [swarm._node_ids[name] for name in names]
-        await _until(
+        await _wait_until(
             swarm, lambda view: all(view.need("node", id).state is NodeState.DOWN for id in ids)
         )
 
     async def _remove_founder(self, swarm: Nodes) -> None:
-        """Leave the quorum to the fleet's own managers."""
+        """Remove the added manager, so that only the fleet's managers form the quorum."""
         founder_id = swarm._node_ids[FOUNDER]
         other = next(node for node in swarm.managers if node.node_id != founder_id)
         await (await other.nodes.get(founder_id)).demote()
-        await _until(swarm, lambda view: view.need("node", founder_id).role is Role.WORKER)
+        await _wait_until(swarm, lambda view: view.need("node", founder_id).role is Role.WORKER)
         await swarm._discard(FOUNDER)
         await (await (await swarm.leader()).nodes.get(founder_id)).remove(force=True)
 
@@ -185,7 +185,7 @@ def _check_repeatable(fleet: Fleet, specs: Sequence[ServiceSpec]) -> None:
         )
     for spec in specs:
         for constraint in parse_all(spec.task.placement.constraints) or ():
-            keys = {one.folded_key for one in (constraint, *constraint.others)}
+            keys = {alternative.folded_key for alternative in (constraint, *constraint.others)}
             if keys & {"node.id", "node.ip"}:
                 raise InvalidArgument(
                     f"service {spec.name} has the constraint {constraint}, but the nodes of a new "
@@ -213,11 +213,11 @@ def _is_global(spec: ServiceSpec) -> bool:
 async def _deploy(swarm: Nodes, spec: ServiceSpec) -> None:
     cluster = await swarm.leader()
     service = await cluster.services.apply(await _with_references(cluster, with_image(spec)))
-    await _rest(swarm)
+    await _wait_for_rest(swarm)
     status = (await (await swarm.leader()).services.get(service.id)).value.update_status
     if status is not None and status.state.is_paused and status.held_at:
         await service.resume()
-        await _rest(swarm)
+        await _wait_for_rest(swarm)
 
 
 async def _with_references(cluster: Cluster, spec: ServiceSpec) -> ServiceSpec:
@@ -225,24 +225,24 @@ async def _with_references(cluster: Cluster, spec: ServiceSpec) -> ServiceSpec:
     networks = {network.name for network in await cluster.networks.list()}
     drivers = {network.id: network.spec.driver for network in networks_of([spec])}
     for name in dict.fromkeys(
-        one.target for one in spec.task.networks if one.target not in networks
+        config.target for config in spec.task.networks if config.target not in networks
     ):
         await cluster.networks.create(NetworkSpec(name, driver=drivers.get(name, "overlay")))
     for kind, _, name, _ in map(reference_parts, references(spec.task)):
         objects = cluster.secrets if kind == "secret" else cluster.configs
-        if name not in [one.name for one in await objects.list()]:
+        if name not in [stored.name for stored in await objects.list()]:
             await objects.create(name, b"placeholder")
     task = with_references(
-        spec.task, lambda one: with_id_and_name(one, "", reference_parts(one)[2])
+        spec.task, lambda reference: with_id_and_name(reference, "", reference_parts(reference)[2])
     )
     return attrs.evolve(spec, task=task)
 
 
-async def _rest(swarm: Nodes) -> None:
-    await _until(swarm, _is_at_rest)
+async def _wait_for_rest(swarm: Nodes) -> None:
+    await _wait_until(swarm, _is_at_rest)
 
 
-async def _until(swarm: Nodes, condition: Callable[[Reader], bool]) -> None:
+async def _wait_until(swarm: Nodes, condition: Callable[[Reader], bool]) -> None:
     with trio.move_on_after(REST_MAX_S):
         while not await (await swarm.leader())._member.read(condition):  # noqa: ASYNC110
             await trio.sleep(POLL_S)

@@ -1,7 +1,8 @@
 """Writes a fleet's nodes and services to the store of a preview.
 
-Services go through the swarm's own requests, so they are validated as in production. What a test
-need not spell out is filled in: an image, and the networks, secrets and configs that a spec names.
+Services go through the swarm's own requests, so they are validated as in production. The details
+that a test may omit are filled in: an image, and the networks, secrets and configs that a spec
+names.
 """
 
 from __future__ import annotations
@@ -53,8 +54,9 @@ GIVEN = Reason("fleet")
 def initial_store(
     nodes: Iterable[Node], tasks: Iterable[Task], networks: Iterable[Network]
 ) -> Store:
-    """Return a store without services. The tasks belong to none until :func:`deploy` creates one of
-    their name: they hold their resources, but no reconciler replaces or removes them."""
+    """Return a store without services. The tasks belong to no service until :func:`deploy` creates
+    a service with their service name. Until then they hold their resources, but no reconciler
+    replaces or removes them."""
     store = Store()
     store.add_restored("swarm", [Swarm("fleet", format=FORMAT)])
     store.add_restored("network", networks)
@@ -74,7 +76,7 @@ def check_unique(kind: str, names: Iterable[str]) -> None:
 
 
 def set_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
-    """Add the nodes that are new, and give the others their state and spec."""
+    """Add the nodes that are new, and update the state and spec of existing nodes."""
     for node in nodes:
         if (old := tx.node(node.id)) is None:
             tx.create(node, GIVEN)
@@ -84,7 +86,7 @@ def set_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
 
 
 def add_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
-    """Add nodes. Raises ``InvalidArgument`` for one that exists."""
+    """Add nodes. Raises ``InvalidArgument`` if a node exists already."""
     for node in nodes:
         if tx.node(node.id) is not None:
             raise InvalidArgument(f"node {node.id} is defined twice", details={"node": node.id})
@@ -104,14 +106,14 @@ def deploy(
     created = control.run(tx, CreateService(spec), context)
     tx.rollback(savepoint)
     service = tx.create(replace(created, id=spec.name), GIVEN)
-    for task in filter(None, (tx.task(UNOWNED + one.id) for one in existing)):
+    for task in filter(None, (tx.task(UNOWNED + given.id) for given in existing)):
         tx.delete("task", task.id, GIVEN)  # a stored task cannot change its service
         tx.create(_adopted(task, service), GIVEN)
 
 
 def create_in_order(specs: Sequence[ServiceSpec], tx: Transaction, context: Context) -> None:
-    """Create replicated services in one turn, with their tasks. Each service gets a time of its
-    own before the next turn, so the scheduler serves them in this order."""
+    """Create replicated services in one turn, with their tasks. Each service gets a distinct
+    creation time before the next turn, so the scheduler places them in this order."""
     replicated = Replicated()
     for spec in specs:
         mark = tx.mark()
@@ -126,7 +128,7 @@ def remove(name: str, tx: Transaction, context: Context) -> None:
 
 
 def awaiting_approval(store: Reader, service_ids: Iterable[str]) -> list[Service]:
-    """Return those of the services whose update has paused for a person's approval."""
+    """Return the services among these whose update has paused for a person's approval."""
     return [
         service
         for service in filter(None, map(store.service, service_ids))
@@ -163,7 +165,7 @@ def _adopted(task: Task, service: Service) -> Task:
 
 
 def with_image(spec: ServiceSpec) -> ServiceSpec:
-    """Return ``spec`` with a placeholder for its image, unless it has a valid one."""
+    """Return ``spec`` with a placeholder for its image, unless the image is valid."""
     if spec.task.container is None:
         return attrs.evolve(spec, task=attrs.evolve(spec.task, container=ContainerSpec(IMAGE)))
     is_valid = is_image_reference(spec.task.container.image)
@@ -186,6 +188,8 @@ def _completed(spec: ServiceSpec, tx: Transaction, context: Context) -> ServiceS
     for kind, _, name, _ in map(reference_parts, references(spec.task)):
         if tx.by_name(kind, name) is None:
             is_secret = kind == "secret"
-            made = Secret(name, SecretSpec(name)) if is_secret else Config(name, ConfigSpec(name))
-            tx.create(made, GIVEN)
+            placeholder = (
+                Secret(name, SecretSpec(name)) if is_secret else Config(name, ConfigSpec(name))
+            )
+            tx.create(placeholder, GIVEN)
     return with_chosen_versions(tx, spec, {})

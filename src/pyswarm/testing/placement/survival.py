@@ -1,10 +1,11 @@
 """Searches for the losses of nodes that a settled swarm does not survive.
 
-A case needs no simulation if there is provably room to spare
+A *case* is one set of lost nodes. It needs no simulation if there is provably room to spare
 (:mod:`~pyswarm.testing.placement.bounds`). That proof is made once for all cases that differ only
-by equal nodes. The reconcilers decide each other case in a preview, which takes milliseconds, and
-if need be in every order of its events (:mod:`~pyswarm.testing.placement.timing`). A proof can only
-say that a case is survived, so every reported failure comes from the reconcilers.
+by interchangeable nodes. Every other case is decided by running the reconcilers in a preview, which
+takes milliseconds, and if necessary in every order of its events
+(:mod:`~pyswarm.testing.placement.timing`). A proof can only say that a case is survived, so every
+reported failure comes from the reconcilers.
 """
 
 from __future__ import annotations
@@ -33,18 +34,22 @@ from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
-"""The cases and previews, some seconds of work each, that the search for a weakest point spends on
-showing that no smaller set exists."""
+"""The number of cases and of previews that the search for a weakest point may spend on showing that
+no smaller set exists. Each limit amounts to some seconds of work."""
 
 Runs = list[list[str]]
-"""Equal nodes, in runs that follow each other in the fleet. The order of the nodes breaks ties, so
-the loss of one node ends like that of another only within a run."""
+"""A class of nodes with equal properties and tasks, split into runs of nodes that are adjacent in
+the fleet. The order of the nodes breaks ties in the scheduler, so losing one node has the same
+result as losing another only if both are in the same run."""
 
 
 @attrs.frozen
 class Failure:
-    """A loss that is not survived. ``quorum`` is a warning if the managers lose theirs.
-    ``outcome`` is set if only another order of events than the preview's leaves tasks missing."""
+    """A loss that is not survived.
+
+    ``quorum`` is a warning if the managers lose their quorum, and is empty otherwise. ``outcome``
+    is set if tasks are missing only after an order of events other than the preview's.
+    """
 
     node_ids: tuple[str, ...]
     description: str
@@ -53,7 +58,8 @@ class Failure:
 
 
 class Losses:
-    """Decides losses of nodes after the step ``settled``, whose ``services`` must stay complete."""
+    """Decides which losses of nodes the swarm survives after the step ``settled``. To survive, all
+    ``services`` must keep all their tasks."""
 
     def __init__(self, settled: Step, services: Sequence[str], *, ignores_timing: bool) -> None:
         self.services: Sequence[str] = services
@@ -72,7 +78,7 @@ class Losses:
     def smallest_failure(self, any_of: str, count: int) -> Failure | None:
         """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible.
 
-        Warns if none was found, but one may exist.
+        Warns if no failing loss was found, but some case had too many orders of events to decide.
         """
         if any_of == "node":
             domains = {id: [id] for id in self._up}
@@ -91,7 +97,9 @@ class Losses:
         undecided = ""
         for size in range(count + 1):
             for case, ids, outcome in self._failures(classes, size, domains):
-                names = " and ".join(self._names[one] if any_of == "node" else one for one in case)
+                names = " and ".join(
+                    self._names[domain] if any_of == "node" else domain for domain in case
+                )
                 when = f"after the loss of {names}" if case else "without any loss"
                 if outcome is not None:
                     outcome = outcome if outcome.events else None
@@ -103,30 +111,31 @@ class Losses:
 
     def weakest_point(self) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves the service short."""
-        hosts = Counter(task.node_id for task in self._tasks())
+        task_counts = Counter(task.node_id for task in self._tasks())
         room = self._bounds.room(self.services[0]) if self._bounds else {}
-        by_use = sorted(self._up, key=lambda id: -hosts[id] - room.get(id, 0))
+        by_use = sorted(self._up, key=lambda id: -task_counts[id] - room.get(id, 0))
         managers = [id for id in by_use if self._up[id].role is Role.MANAGER]
-        managers.sort(key=lambda id: not hosts[id])
-        by_quorum = list(dict.fromkeys([*managers, *hosts, *by_use]))
-        best = min((self._reduced(order) for order in (by_use, by_quorum)), key=len)
+        managers.sort(key=lambda id: not task_counts[id])
+        by_quorum = list(dict.fromkeys([*managers, *task_counts, *by_use]))
+        best = min((self._minimal_failing_set(order) for order in (by_use, by_quorum)), key=len)
         classes, domains = self._equal_nodes(), {id: [id] for id in self._up}
         self._previews = 0
-        # Losing more nodes never helps, so if no set with one node less fails, no smaller one does.
+        # Losing more nodes never helps, so if no set with one node less fails, then no smaller set
+        # fails either.
         while best:
             self._cases = 0
             failures = self._failures(classes, len(best) - 1, domains, is_limited=True)
             smaller = next((ids for _, ids, outcome in failures if outcome is not None), None)
             if smaller is None:
                 break
-            best = self._reduced(smaller)
-        if best and (self._is_undecided or self._is_spent()):
-            what = "sets" if self._is_spent() else "orders of events after the loss"
+            best = self._minimal_failing_set(smaller)
+        if best and (self._is_undecided or self._is_over_budget()):
+            what = "sets" if self._is_over_budget() else "orders of events after the loss"
             text = f"there are too many {what} of {quantity(len(best) - 1, 'node')} to try them all"
             warnings.warn(f"a smaller weakest point may exist: {text}", stacklevel=3)
         return tuple(name for id, name in self._names.items() if id in best)
 
-    def _is_spent(self) -> bool:
+    def _is_over_budget(self) -> bool:
         return self._previews > PREVIEWS_MAX or self._cases > CASES_MAX
 
     def _failures(
@@ -137,8 +146,9 @@ class Losses:
         *,
         is_limited: bool = False,
     ) -> Iterator[tuple[list[str], tuple[str, ...], Outcome | None]]:
-        """Yield the losses of ``size`` domains that are not survived, each with its nodes and an
-        outcome that shows it. The outcome is None if there are too many orders to tell.
+        """Yield the losses of ``size`` failure domains that are not survived, each with its node
+        ids and an outcome that shows the failure. A domain is a node, or all nodes with one label
+        value. The outcome is None if there are too many orders to tell.
 
         With ``is_limited``, this stops when the limits of :meth:`weakest_point` are reached, and
         the loss of the quorum counts only if it leaves the service short.
@@ -146,7 +156,7 @@ class Losses:
         for numbers in _distributions([sum(map(len, runs)) for runs in classes], size):
             self._cases += 1
             for case in _cases([(classes[index], number) for index, number in numbers]):
-                if is_limited and self._is_spent():
+                if is_limited and self._is_over_budget():
                     return
                 ids = tuple(id for name in case for id in domains[name])
                 if self._quorum_warning(ids):
@@ -154,19 +164,19 @@ class Losses:
                         yield case, ids, Outcome(self._store)
                     break
                 try:
-                    outcome, is_proved = self._try(ids)
+                    outcome, is_proved = self._decide_loss(ids)
                 except TooManyOrders:
                     self._is_undecided = True
                     yield case, ids, None
                     continue
                 if is_proved:
-                    break  # a proof does not tell equal nodes apart
+                    break  # the proof also covers the cases with equal nodes
                 if outcome is not None:
                     yield case, ids, outcome
 
-    def _try(self, ids: Collection[str]) -> tuple[Outcome | None, bool]:
-        """Return an outcome of the loss of these nodes in which a service lacks tasks, if there is
-        one, and whether a proof has shown that there is none."""
+    def _decide_loss(self, ids: Collection[str]) -> tuple[Outcome | None, bool]:
+        """Return an outcome in which a service lacks tasks after the loss of these nodes, or None.
+        The second value is whether the bounds prove that no such outcome exists."""
         bounds = self._bounds
         if bounds is not None and bounds.survives(ids):
             return None, True
@@ -182,7 +192,9 @@ class Losses:
         if self._is_undecided:  # one search that reaches its limit takes long enough
             raise TooManyOrders
         outcomes = step.other_outcomes()
-        return next((one for one in outcomes if self._lacks_tasks(one.store)), None), False
+        return next(
+            (outcome for outcome in outcomes if self._lacks_tasks(outcome.store)), None
+        ), False
 
     def _lose(self, ids: Collection[str]) -> Step:
         if not ids:
@@ -194,12 +206,12 @@ class Losses:
     def _lacks_tasks(self, store: Store) -> bool:
         return bool(missing_tasks(store, filter(None, map(store.service, self.services))))
 
-    def _reduced(self, order: Sequence[str]) -> list[str]:
+    def _minimal_failing_set(self, order: Sequence[str]) -> list[str]:
         """Return a failing set without needless nodes, from the shortest failing prefix."""
         size = bisect_left(range(len(order)), True, key=lambda n: self._is_short(order[:n]))
         kept = list(order[:size])
         for id in order[:size]:
-            if self._is_short(others := [one for one in kept if one != id]):
+            if self._is_short(others := [other for other in kept if other != id]):
                 kept = others
         return kept
 
@@ -208,7 +220,8 @@ class Losses:
         return list(filter(is_placed, tasks))
 
     def _is_short(self, ids: Collection[str]) -> bool:
-        if self._quorum_warning(ids):  # nothing is replaced
+        """Return whether a service has too few running tasks after the loss of these nodes."""
+        if self._quorum_warning(ids):  # without a quorum, no task is replaced
             return any(task.node_id in ids for task in self._tasks()) or self._lacks_room(())
         return self._lacks_room(ids)
 
@@ -227,20 +240,27 @@ class Losses:
         bounds, is_certain = self._bounds, self._settled.is_certain
         scheduler = bounds.scheduler if bounds is not None else self._scheduler
         shapes = {scheduler.shape(task): None for task in self._store.tasks()}
-        naming = [shape for shape in shapes if shape.node_constraints]
+        shapes_naming_nodes = [shape for shape in shapes if shape.node_constraints]
         may_read_names = (
             scheduler.filters
             or scheduler.strategy not in STRATEGIES.values()
-            or any(one.is_sticky or one.affinities for one in scheduler.policies.values())
+            or any(policy.is_sticky or policy.affinities for policy in scheduler.policies.values())
         )
-        hosts = [one.hosts for one in bounds.services.values() if one.hosts] if bounds else []
+        floating_nodes = (
+            [s.floating_nodes for s in bounds.services.values() if s.floating_nodes]
+            if bounds
+            else []
+        )
 
         def class_of(id: str) -> Hashable:
             info = scheduler.by_id[id]
             tasks = Counter((t.service_name, queued_at(t)) for t in info.tasks.values())
             free = (info.nano_cpus, info.memory_bytes, info.offer, frozenset(info.ports or ()))
             shares = tuple(units.remainders for units in info.units.values())
-            matches = (*(shape.named(info) for shape in naming), *(id in one for one in hosts))
+            matches = (
+                *(shape.named(info) for shape in shapes_naming_nodes),
+                *(id in nodes for nodes in floating_nodes),
+            )
             node = (info.class_id, info.ready, info.node.spec.availability)
             return id if may_read_names else (node, frozenset(tasks.items()), free, shares, matches)
 
@@ -248,7 +268,12 @@ class Losses:
         tied = set(self._up)
         if bounds is not None and is_certain and not scheduler.policies:
             rooms = (bounds.room(id) for id in bounds.services)
-            if all(map(bounds.template, (one for one in bounds.services.values() if one.tasks))):
+            if all(
+                map(
+                    bounds.template,
+                    (service for service in bounds.services.values() if service.tasks),
+                )
+            ):
                 tied = {id for room in rooms for id, tasks in room.items() if tasks}
         classes: dict[Hashable, Runs] = {}
         for id in self._up:
@@ -262,7 +287,8 @@ class Losses:
 
 
 def _cases(wanted: Sequence[tuple[Runs, int]]) -> Iterator[list[str]]:
-    """Yield each way to take so many members of each class. In a run, only their number matters."""
+    """Yield each way to choose the given number of members from each class. The members of a run
+    are interchangeable, so only the number taken from each run varies."""
     if not wanted:
         yield []
         return
@@ -275,7 +301,8 @@ def _cases(wanted: Sequence[tuple[Runs, int]]) -> Iterator[list[str]]:
 def _distributions(
     sizes: Sequence[int], total: int, start: int = 0
 ) -> Iterator[list[tuple[int, int]]]:
-    """Yield each way to take ``total`` items from sets of these sizes, as indexes with numbers."""
+    """Yield each way to take ``total`` items from sets of these sizes, as pairs of a set's index
+    and the number of items taken from it."""
     if not total:
         yield []
         return

@@ -1,13 +1,13 @@
-"""Finds the results that a swarm can come to when things happen in another order.
+"""Searches the outcomes that a swarm can reach when events happen in a different order.
 
 A preview lets all tasks start and stop at once. In a swarm they take their time, and nodes that
 fail together are noticed one by one. Room goes to a waiting task as soon as it is free, so these
-orders can decide where tasks run, and whether they do.
+orders can decide where tasks run, and whether they run at all.
 
 The search branches wherever there is a choice of the events that happen next, alone or together. It
-continues from each state of the swarm only once. Events that cannot affect a placement are no
-choice. It follows each branch to its end in a shuffled order, and takes the earliest untried branch
-next, so that a bad order is found early.
+continues from each state of the swarm only once. It does not branch on events that cannot affect a
+placement. It follows each branch to its end in a shuffled order, and takes the earliest untried
+branch next, so that a bad order is found early.
 
 The number of orders grows exponentially, so the work is limited. A search that reaches its limit
 proves nothing, and ends with :class:`TooManyOrders`.
@@ -41,8 +41,8 @@ WORK_MAX = 250_000
 """The limit of one search, in objects that it copies or compares: about ten seconds. It is a
 count, so that the result does not depend on the machine."""
 
-SAMPLING_WORK_MAX = 40_000  # the limit of a search that can only hope to find a bad order
-TURN_WORK = 20  # what one turn costs, and a new preview besides its objects
+SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
+TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
 EVENTS_MAX = 8  # with more events at once, the limit cannot suffice, and the search only samples
 EVENTS_SHOWN_MAX = 12
 
@@ -102,7 +102,8 @@ def in_order(order: str) -> Iterator[None]:
 
 
 def may_depend_on_timing(action: Action, commits: Sequence[Commit]) -> bool:
-    """Return whether an action, whose consequences a preview has committed, may end otherwise."""
+    """Return whether an action, whose consequences a preview has committed, may have a different
+    result in another order of events."""
     is_one_event = not isinstance(action, NodeChanges) or len(action.nodes) < 2
     return any(
         kind == "task"
@@ -124,7 +125,8 @@ class _Event:
 
 @attrs.define
 class _Position:
-    """How far a run has come: the actions that it has begun, and what is left of the last one."""
+    """How far a run has come: the number of actions that it has begun, the node changes of the last
+    action that are still to happen, and the events so far."""
 
     begun: int = 0
     nodes: tuple[Node, ...] = ()
@@ -136,11 +138,11 @@ _Choice = Sequence[_Event]  # events that happen in the same turn
 
 
 class OrderSearch:
-    """The different results of ``actions`` on any of the swarms ``origins``. Each action meets a
-    swarm at rest.
+    """The different results of ``actions`` on any of the swarms ``origins``. The swarm comes to
+    rest before each action.
 
     Iterating computes the results as they are needed, and raises :class:`TooManyOrders` after the
-    last one unless they are all that exist.
+    last result if the search was incomplete.
     """
 
     def __init__(
@@ -153,7 +155,7 @@ class OrderSearch:
         self._work = 0
         self._origins, self._actions, self._start = origins, actions, start
         self._branches: deque[tuple[Store, _Position, Iterator[_Choice]]] = deque(
-            (one.store, _Position(events=one.events), iter([()])) for one in origins
+            (origin.store, _Position(events=origin.events), iter([()])) for origin in origins
         )
         self._is_sampling = False
         self._seen: set[Hashable] = set()
@@ -188,7 +190,7 @@ class OrderSearch:
         self._work += _size(store)
         preview = self._start(store)
         if choice:
-            self._happen(preview, position, choice)
+            self._apply_events(preview, position, choice)
         if self._run(preview, position):
             self.found.append(Outcome(preview.store, position.events))
 
@@ -201,9 +203,9 @@ class OrderSearch:
                 choice = self._choose(preview, position, events)
                 if choice is None:
                     return False
-                self._happen(preview, position, choice)
+                self._apply_events(preview, position, choice)
             elif events:
-                self._happen(preview, position, [attrs.evolve(events[0], description="")])
+                self._apply_events(preview, position, [attrs.evolve(events[0], description="")])
             elif not preview.advance() and not self._begin_next(preview, position):
                 return self._is_new(preview.store, position)
 
@@ -240,9 +242,9 @@ class OrderSearch:
         self._seen.add((position.begun, nodes, position.delays, state_of(store)))
         return len(self._seen) > known
 
-    def _happen(self, preview: Preview, position: _Position, events: _Choice) -> None:
+    def _apply_events(self, preview: Preview, position: _Position, events: _Choice) -> None:
         if events[0].description:
-            position.events += (_listed([event.description for event in events]),)
+            position.events += (_join_descriptions([event.description for event in events]),)
         tasks = [task for event in events for task in event.tasks]
         nodes = tuple(node for event in events for node in event.nodes)
         position.delays = 0 if tasks or nodes else position.delays + 1
@@ -258,7 +260,7 @@ class OrderSearch:
             preview.report([task.id for task in tasks], not_before=not_before)
 
     def _events(self, preview: Preview, position: _Position) -> list[_Event]:
-        """Return the events of which at least one happens next."""
+        """Return the events that can happen next. Any non-empty subset of them is a choice."""
         store, scheduler = preview.store, preview.scheduler
         failed = {node.id for node in position.nodes if node.state is NodeState.DOWN}
         tasks = [task for task in preview.unreported() if task.node_id not in failed]
@@ -266,15 +268,21 @@ class OrderSearch:
             return []
         updating = [service for service in preview.incomplete() if is_updating(service)]
         has_rules = bool(scheduler.on_neighbours or scheduler.filters or not scheduler.spreads)
-        is_open = bool(position.nodes or updating or preview.unplaced())
-        if idle := [task for task in tasks if not (is_open and _matters(task, has_rules))]:
-            return [_Event("", tasks=tuple(idle))]
+        has_placements_ahead = bool(position.nodes or updating or preview.unplaced())
+        if irrelevant := [
+            task
+            for task in tasks
+            if not (has_placements_ahead and _can_affect_placement(task, has_rules))
+        ]:
+            return [_Event("", tasks=tuple(irrelevant))]
         tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.created_at))
-        events = [_Event(_of_task(store, task), tasks=(task,)) for task in tasks]
+        events = [_Event(_describe_task_event(store, task), tasks=(task,)) for task in tasks]
         for index, node in enumerate(position.nodes):
             # New nodes join in the order of the fleet, which breaks ties between them.
             first = index if store.node(node.id) else 0
-            events.append(_Event(_of_node(store, node), nodes=position.nodes[first : index + 1]))
+            events.append(
+                _Event(_describe_node_event(store, node), nodes=position.nodes[first : index + 1])
+            )
         if any(map(_has_delay, updating)) and (deadline := preview.next_update_at()) is not None:
             events.append(_Event("the delay of an update ends", waits_until=deadline))
         return events
@@ -293,7 +301,7 @@ def _choices(events: Sequence[_Event]) -> Iterator[_Choice]:
     return chain.from_iterable(combinations(events, size + 1) for size in range(len(events)))
 
 
-def _matters(task: Task, has_rules: bool) -> bool:
+def _can_affect_placement(task: Task, has_rules: bool) -> bool:
     """Return whether the time at which a task starts or stops can affect a placement."""
     if task.desired_state > TaskState.COMPLETE:
         return has_rules or holds_room(task)
@@ -304,20 +312,20 @@ def _has_delay(service: Service) -> bool:
     return settings(service).delay > 0
 
 
-def _listed(events: Sequence[str]) -> str:
+def _join_descriptions(events: Sequence[str]) -> str:
     if len(events) > 3:
         return f"{events[0]} together with {len(events) - 1} more"
     return " while ".join(events)
 
 
-def _of_task(store: Store, task: Task) -> str:
+def _describe_task_event(store: Store, task: Task) -> str:
     node = store.node(task.node_id)
     name = f"{task.service_name}.{task.slot}" if task.slot else task.service_name
     verb = "stops" if task.desired_state > TaskState.COMPLETE else "starts"
     return f"{name} {verb} on {node.hostname if node else task.node_id}"
 
 
-def _of_node(store: Store, node: Node) -> str:
+def _describe_node_event(store: Store, node: Node) -> str:
     if store.node(node.id) is None:
         return f"{node.hostname} joins"
     if node.state is NodeState.DOWN:
@@ -337,19 +345,22 @@ def state_of(store: Store) -> Hashable:
             *(task.service_id, task.slot, task.node_id, task.state, task.desired_state),
             *(task.reserved_on, task.kept_room and task.kept_room.node_id),
             task.spec is specs.get(task.service_id) or task.spec == specs.get(task.service_id),
-            tuple(one.names or one.numbered for one in task.assigned_generic),
+            tuple(grant.names or grant.numbered for grant in task.assigned_generic),
         )
         for task in store.tasks()
         if _is_wanted(task) or _is_stopping(store, task)
     )
-    # Times differ between orders. What counts is the queue, and which tasks are later work.
+    # Times differ between orders. So only the order of the queue is compared, and how many wanted
+    # tasks had been queued when each waiting task was created.
     times = sorted(queued_at(task) for task in store.tasks() if _is_wanted(task))
     queue = sorted(
         (queue_time(t), t.service_name, t.slot, t.node_id, bisect_right(times, t.created_at))
         for t in filter(is_unplaced, store.tasks())
     )
-    homes = frozenset((one.id, one.slot_nodes) for one in store.services() if one.slot_nodes)
-    return frozenset(tasks.items()), tuple(entry[1:] for entry in queue), homes
+    slot_nodes = frozenset(
+        (stored.id, stored.slot_nodes) for stored in store.services() if stored.slot_nodes
+    )
+    return frozenset(tasks.items()), tuple(entry[1:] for entry in queue), slot_nodes
 
 
 def _is_wanted(task: Task) -> bool:
