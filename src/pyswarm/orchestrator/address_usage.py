@@ -1,10 +1,10 @@
 """Tracks the addresses in use on each network whose addresses the managers allocate.
 
 The managers allocate the addresses of networks that span nodes. Each node manages its own
-``bridge``, ``host`` and similar networks. A :class:`NetworkLeases` caches which object has which
-address of one network: services (virtual addresses), tasks, and the load balancer of each node.
-Both the leases and the position at which the search for a free address continues are derived from
-the objects in the store.
+``bridge``, ``host`` and similar networks. A :class:`NetworkLeases` caches the *holder* of each
+address of one network: a service (for its virtual address), a task, or a node (for its load
+balancer). Both the leases and the position at which the search for a free address continues are
+derived from the objects in the store.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class NetworkLeases:
         self._first_config = network.ipam[0]
         self._nodes: dict[str, None] = {}  # the holders that are nodes
         self.unplaced: dict[str, None] = {}
-        """The holders that are tasks which the scheduler has not placed yet."""
+        """The holders that are tasks and that the scheduler has not placed yet."""
         self._recent: RecentHolders[tuple[str, ...]] = RecentHolders()
 
     def restore(self, holder: str, age: Age, addresses: Sequence[str], *, leased: bool) -> None:
@@ -77,13 +77,13 @@ class NetworkLeases:
         self._recent.set(holder, age, tuple(addresses))
         if leased and holder not in self._addresses:
             for address in addresses:
-                if address not in self._reserved:  # older versions gave these out
+                if address not in self._reserved:  # older versions allocated reserved addresses
                     self._subnet_of(address).allocate(address)
             self._record(holder, addresses)
 
     @property
     def used(self) -> int:
-        """The number of addresses that are not free, including reserved ones."""
+        """The number of addresses that are not free, including reserved addresses."""
         return sum(subnet.used for subnets in self._families.values() for subnet in subnets)
 
     def holds(self, holder: str) -> bool:
@@ -92,10 +92,12 @@ class NetworkLeases:
     def allocate_to_task(
         self, holder: str, age: Age, config: NetworkAttachmentConfig, nodes: int
     ) -> tuple[str, ...]:
-        """Lease a task's addresses as :meth:`allocate` does, but keep enough free for nodes.
+        """Lease a task's addresses as :meth:`allocate` does, but keep enough addresses free for the
+        nodes' load balancers.
 
-        On each of the ``nodes`` with overlay networking, a task cannot start before the node has an
-        address too. Every unplaced task may go to another node that has none yet.
+        ``nodes`` is the number of nodes with overlay networking. On such a node, a task cannot
+        start until the node has an address too, and every unplaced task may go to a different node
+        that has no address yet.
         """
         reserve = 0 if config.addresses else min(len(self.unplaced), nodes - len(self._nodes))
         for subnets in self._families.values() if reserve > 0 else ():
@@ -132,7 +134,8 @@ class NetworkLeases:
         return self._addresses[holder]
 
     def release(self, holder: str) -> bool:
-        """Free the addresses of a holder whose object still exists. Return whether it had any."""
+        """Free the addresses of a holder whose object still exists. Return whether the holder had
+        any addresses."""
         addresses = self._addresses.pop(holder, ())
         self._nodes.pop(holder, None)
         self.unplaced.pop(holder, None)
@@ -142,7 +145,8 @@ class NetworkLeases:
         return bool(addresses)
 
     def forget(self, holder: str) -> bool:
-        """Free the holder's addresses and forget the holder. Return whether it had any."""
+        """Free the holder's addresses and forget the holder. Return whether it had any
+        addresses."""
         self._recent.drop(holder)
         return self.release(holder)
 

@@ -7,12 +7,13 @@ picks it up. A node gets an address for its load balancer on ingress and on each
 tasks use. A network gets its subnets earlier, in the request that creates it
 (:class:`~.leases.Leases`).
 
-A task's addresses are released when it is observed past RUNNING, everything else when its object is
-deleted. A failed allocation is retried when the resource that it lacked is released.
+A task's addresses are released when it is observed past RUNNING, and all other resources are
+released when their object is deleted. A failed allocation is retried when the resource that it
+lacked is released.
 
 The state here is a cache of the objects in the store. The search for a free address continues after
-the address of the most recently created holder (``recent``), so a new leader chooses the same
-addresses.
+the address of the most recently created holder (see the module ``recent``), so a new leader chooses
+the same addresses.
 """
 
 from __future__ import annotations
@@ -83,19 +84,19 @@ class Allocator:
         # Network -> the nodes on which tasks use it.
         self._nodes_by_network: dict[str, dict[str, None]] = {}
         self.leases: Leases = Leases()
-        """The subnets and published ports in use; requests check against them."""
+        """The subnets and published ports in use; requests are checked against them."""
         # Objects to reconcile, by kind; the kinds are handled in this order.
         self._dirty: dict[str, dict[str, None]] = {
             kind: {} for kind in ("network", "service", "node", "task")
         }
-        # The dirty tasks: first those that an update waits for, then the oldest.
+        # The dirty tasks: first the tasks that an update waits for, then the others, oldest first.
         self._tasks: Backlog[tuple[bool, Age]] = Backlog()
         self._blocked: dict[Missing, dict[tuple[str, str], None]] = {}
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Allocator:
-        """Lease the addresses and ports of the stored objects, then mark every object that may lack
-        some."""
+        """Lease the addresses and ports of the stored objects, then mark as dirty every object that
+        may still need an allocation."""
         self = cls()
         self.leases = Leases.rebuild(view)
         for network in view.networks():
@@ -119,8 +120,8 @@ class Allocator:
 
     @staticmethod
     def must_see(obj: object) -> bool:
-        """Select all objects, because an object that is set aside keeps its leases. It just gets no
-        new ones."""
+        """Receive the changes of all objects, because an object that is set aside keeps its leases,
+        although it gets no new leases."""
         return True
 
     def wake_at(self) -> float | None:
@@ -153,8 +154,8 @@ class Allocator:
             self._allocate_tasks(tx)
 
     def obstacle(self, view: Reader, task: Task, gone: Iterable[Task] = ()) -> SwarmError | None:
-        """Return the error that keeps a NEW task from its addresses or ports, if there is one, even
-        after the tasks in ``gone`` have released theirs.
+        """Return the error that prevents a NEW task from getting its addresses or ports, or None.
+        The tasks in ``gone`` are assumed to have released their addresses.
 
         The check changes the leases: call it only on a rebuilt allocator that is thrown away.
         """
@@ -245,7 +246,8 @@ class Allocator:
             self._forget(vip.network_id, f"service {change.id}")
 
     def _note_overlay(self, node_id: str, node: Node | None) -> None:
-        """Track whether a node has overlay networking, so that addresses are kept for it."""
+        """Track whether a node has overlay networking, so that addresses are reserved for its load
+        balancer."""
         if node and node.description and OVERLAY_LABEL in node.description.engine_labels:
             self._overlay_nodes[node_id] = None
         elif node_id in self._overlay_nodes:
@@ -287,7 +289,8 @@ class Allocator:
                     self._retry_waiting(("network", attachment.network_id))
 
     def _on_placed(self, task: Task) -> None:
-        """Stop keeping an address for the task's node, which now asks for its own."""
+        """Stop reserving an address for the task's future node. Now that the task is placed, its
+        node requests an address itself."""
         for attachment in task.networks:
             leases = self._networks.get(attachment.network_id)
             if leases is not None and f"task {task.id}" in leases.unplaced:
@@ -313,9 +316,9 @@ class Allocator:
                 self._nodes_by_network.setdefault(attachment.network_id, {})[task.node_id] = None
             if before + by == 0:
                 del counts[attachment.network_id]
-                self._remove_user(attachment.network_id, task.node_id)
+                self._remove_node_from_network(attachment.network_id, task.node_id)
 
-    def _remove_user(self, network_id: str, node_id: str) -> None:
+    def _remove_node_from_network(self, network_id: str, node_id: str) -> None:
         nodes = self._nodes_by_network[network_id]
         del nodes[node_id]
         if not nodes:
@@ -367,7 +370,8 @@ class Allocator:
     # -- allocating
 
     def _allocate_networks(self, tx: Transaction) -> None:
-        """Give subnets to networks that have none; most get theirs when a request creates them."""
+        """Allocate subnets to networks that have none. Most networks already get their subnets in
+        the request that creates them."""
         for network_id in sorted(self._dirty["network"]):
             if tx.room <= 0:
                 return
@@ -418,7 +422,7 @@ class Allocator:
                     continue
                 missing: Missing = ("network", network_id)
                 leases = self._networks.get(network_id)
-                if leases is None:  # a node-local network, where the node chooses
+                if leases is None:  # a node-local network, whose addresses each node assigns
                     vips.append(VirtualIP(network_id, ""))
                     continue
                 (address, *_) = leases.allocate(holder, _age(service), first_only=True)
@@ -441,7 +445,8 @@ class Allocator:
         self._retry_waiting(("service", service.id))
 
     def _vip_networks(self, view: Reader, service: Service) -> list[str] | None:
-        """Return the networks where the service needs a virtual address; None while one is missing.
+        """Return the networks where the service needs a virtual address; None while one of these
+        networks is missing.
 
         Node-local networks are included. Their virtual address is empty.
         """
@@ -544,7 +549,7 @@ class Allocator:
     def _attach(
         self, tx: Transaction, task: Task, endpoint: Endpoint | None
     ) -> tuple[NetworkAttachment, ...] | None:
-        """Return the task's addresses on all its networks; None while one is unavailable."""
+        """Return the task's addresses on all its networks; None while an address is unavailable."""
         configs = self._networks_of(task, endpoint)
         if not configs:
             return ()
@@ -585,7 +590,7 @@ def _vips(service: Service) -> tuple[VirtualIP, ...]:
 def _age(holder: Service | Node | Task) -> Age:
     """Return the sort key of a holder: its creation time, then a tie-breaker."""
     if isinstance(holder, Task):
-        # Without the node: most tasks get theirs later, and the key must not change.
+        # The key omits the node, because most tasks get a node later and the key must not change.
         return (holder.created_at, 2, holder.service_id, holder.slot, holder.id)
     kind = 0 if isinstance(holder, Service) else 1
     return (holder.created_at, kind, holder.id, 0, "")

@@ -32,11 +32,11 @@ def service_for_successor(service: Service, ended: Task, reader: Reader) -> Serv
 
 
 def approved_service(service: Service, reader: Reader) -> Service:
-    """Return the service from which to create tasks outside its update. It has the previous spec as
-    long as the update awaits approval.
+    """Return the version of the service from which to create tasks that are not part of its update.
+    That version has the previous spec as long as the update awaits approval.
 
-    The current spec is used if tasks of the previous one could not start, because it has other
-    ports, or a secret or config that was removed.
+    The current spec is used if tasks of the previous spec could not start, because that spec has
+    different ports or uses a secret or config that was removed.
     """
     previous = service.previous_spec
     if previous is None or not awaits_approval(service):

@@ -1,7 +1,7 @@
 """Autoscaling: a rule chooses a service's number of replicas from its load.
 
-A rule is a function of a :class:`Load`. It returns how many replicas there should be, or None for
-no change, or a pair of either and a reason. Everything here is a function of its arguments: the
+A rule is a function that takes a :class:`Load`. It returns the desired number of replicas, or None
+for no change; it may also return that result in a pair with a reason. This module is pure: the
 caller measures the load, tracks time, and scales the service.
 """
 
@@ -38,7 +38,8 @@ class Load:
     cpu: float | None = None
     """The average number of CPUs that a task uses, or None if it is not known."""
     cpu_share: float | None = None
-    """The same as a fraction of a task's limit, or else of its reservation, or else of one CPU."""
+    """``cpu`` as a fraction of a task's CPU limit. Without a limit, it is a fraction of the task's
+    reservation, and without a reservation, of one CPU."""
     memory: float | None = None
     """The average memory that a task uses, in bytes."""
 
@@ -49,7 +50,8 @@ Rule = Callable[[Load], Answer | Awaitable[Answer]]
 
 
 def by_cpu(target: float = 0.7) -> Rule:
-    """Return a rule that keeps tasks' CPU use near ``target``, a fraction of what they may use."""
+    """Return a rule that keeps tasks' CPU use near ``target``, a fraction of the CPU that they may
+    use (see ``Load.cpu_share``)."""
     if not isinstance(target, (int, float)) or not 0 < target <= 1:
         raise InvalidArgument(
             f"the target must be a fraction of the CPU, such as 0.7, not {target!r}"

@@ -1,9 +1,10 @@
 """A priority queue of distinct keys.
 
-Reconcilers take pending work from it in key order, so the result does not depend on the order of
-arrival, and stop when the turn is full. Sorting the whole queue would cost every such turn time for
-all pending keys (every task, after a rack went down); a heap costs only what is taken. New keys
-enter the heap when the next key is read. Many keys are merged by sorting, and a few by pushing.
+Reconcilers take pending work from the queue in key order, so the result does not depend on the
+order of arrival, and they stop when the turn is full. Sorting the whole queue in each turn would
+take time proportional to all pending keys (every task, after a rack went down), whereas a heap
+costs time only for the keys that are taken. New keys enter the heap when the next key is read: a
+large batch by sorting, and a small batch by pushing each key.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from pyswarm.store import Reader
 K = TypeVar("K", bound=Any)
 
 _PUSH_DIVISOR = 8
-"""New keys are pushed one by one up to the heap's size divided by this. For more keys, sorting is
-cheaper."""
+"""New keys are pushed one by one if their number is at most the heap's size divided by this value.
+For more keys, sorting is cheaper."""
 
 _SLACK = 64
-"""The heap is rebuilt when its stale entries outnumber the live ones by more than this."""
+"""The heap is rebuilt when its stale entries outnumber the live entries by more than this."""
 
 
 class Backlog(Generic[K]):
@@ -110,7 +111,7 @@ class ServiceBacklog:
     def __init__(self) -> None:
         self._keys: dict[str, ServiceOrder] = {}
         self._ordered: Backlog[ServiceOrder] = Backlog()
-        self._unread: dict[str, None] = {}
+        self._unread: dict[str, None] = {}  # services whose sort key has yet to be computed
 
     def add(self, service_id: str) -> None:
         self._unread[service_id] = None

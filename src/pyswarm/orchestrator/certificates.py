@@ -1,4 +1,4 @@
-"""Root rotation: every node renews its certificate, then the new root replaces the old one.
+"""Root rotation: every node renews its certificate, then the new root replaces the old root.
 
 A rotation is part of the swarm object. While it lasts, every node must report a certificate that
 the next root issued. This reconciler asks ready nodes to renew (through the node's
@@ -6,7 +6,8 @@ the next root issued. This reconciler asks ready nodes to renew (through the nod
 asked when it comes back; the rotation waits until then, or until the node is removed.
 
 When all nodes have renewed, the next root becomes the swarm's root, and its join tokens replace the
-old ones. A node that reports no certificate needs no renewal: its network authenticates it.
+old tokens. A node that reports no certificate needs no renewal: its transport authenticates it
+without a certificate.
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ class Certificates:
         return self
 
     def wake_at(self) -> float | None:
-        """Return the end of the round while nodes wait for the next one; 0.0 while work is left."""
+        """Return 0.0 while work is left. Otherwise, return the end of the current round if nodes
+        wait for the next round."""
         is_over = self._rotation is not None and not self._outdated
         if self._renewed or is_over or (self._waiting and len(self._asked) < NODES_PER_ROUND):
             return 0.0
@@ -98,7 +100,7 @@ class Certificates:
             self._waiting.add(node_id)
 
     def _clear_requests(self, tx: Transaction) -> None:
-        """Clear requests to renew that are done or no longer needed."""
+        """Clear the renewal requests that were fulfilled or are no longer needed."""
         while tx.room > 0 and (node_id := self._renewed.pop()) is not None:
             _set_status(tx, node_id, ISSUED)
 

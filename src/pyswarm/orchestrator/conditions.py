@@ -50,13 +50,13 @@ def is_paused_for_approval(status: UpdateStatus) -> bool:
 
 def handled_until(service: Service) -> float:
     """Return the time up to which the job's schedule was processed. Managers of older versions,
-    which do not know the schedule's label, recorded only when the job last ran."""
+    which do not support the schedule label, recorded only when the job last ran."""
     status = service.job_status
     return 0.0 if status is None else status.scheduled_until or status.last_execution
 
 
 def next_run(service: Service) -> float | None:
-    """Return the job's next run, by the wall clock; None if it has no schedule."""
+    """Return the wall-clock time of the job's next run; None if it has no schedule."""
     if SCHEDULE not in service.spec.labels or service.job_status is None:
         return None
     schedule = schedule_of(service.spec)
@@ -71,8 +71,11 @@ def has_never_run(service: Service) -> bool:
 
 
 def service_note(service: Service) -> str:
-    """Return a note on a paused update with its reason, on an update that will pause, or on a job's
-    next run and the number of missed ones; "" if none applies."""
+    """Return a short status note for display, or "" if there is nothing to report.
+
+    The note gives the reason why an update is paused, announces that an update will pause for
+    approval, or gives the time of a job's next run and the number of missed runs.
+    """
     update, job = service.update_status, service.job_status
     if update is not None and update.state.is_paused:
         return update.message

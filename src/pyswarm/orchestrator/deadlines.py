@@ -1,8 +1,8 @@
 """A timer queue: one deadline for each key, the earliest first.
 
-It is a heap with lazy deletion: a deadline that moved or was dropped leaves a stale entry, which is
-skipped later. Keys due at the same moment come in key order, regardless of when their deadlines
-were set.
+The queue is a heap with lazy deletion: a deadline that moved or was dropped leaves a stale entry,
+which is skipped later. Keys due at the same moment come in key order, regardless of when their
+deadlines were set.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 K = TypeVar("K", str, tuple[int, str])
 
 _SLACK = 64
-"""The heap is rebuilt when its stale entries outnumber the live ones by more than this."""
+"""The heap is rebuilt when its stale entries outnumber the live entries by more than this."""
 
 
 class Deadlines(Generic[K]):

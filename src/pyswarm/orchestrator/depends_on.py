@@ -1,7 +1,7 @@
 """Start order: the tasks of a new service wait until other services have started.
 
 The tasks are created, placed and prepared at once, with the desired state READY, like the
-successors of a restart. They start when every other service has reached its condition. From then
+successors of a restart. They start when each of those services has reached its condition. From then
 on, the service no longer depends on the others.
 """
 
@@ -17,14 +17,14 @@ STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 
 
 def awaited_services(view: Reader, service: Service) -> list[str]:
-    """Return the ids of the services that this one is waiting for."""
+    """Return the ids of the services that ``service`` is waiting for."""
     return [id for id, condition in service.after if not _is_met(view, id, condition)]
 
 
 def _is_met(view: Reader, service_id: str, condition: str) -> bool:
     service = view.service(service_id)
     if service is None or service.spec.mode == Replicated(0):
-        return True  # it will never have tasks
+        return True  # the service will never have tasks
     tasks = view.tasks_of_service(service_id)
     if condition == COMPLETED:
         return sum(task.state is TaskState.COMPLETE for task in tasks) >= _completions(service)

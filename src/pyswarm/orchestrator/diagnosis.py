@@ -1,4 +1,4 @@
-"""Judges the health of services and nodes, so that the CLI, the dashboard and the metrics agree.
+"""Assesses the health of services and nodes, so that the CLI, the dashboard and the metrics agree.
 
 Two rules depend on time. A service in a crash loop has all its tasks running between two crashes,
 so a failure counts for a while after it happened. A rolling update always lacks some tasks, so a
@@ -54,15 +54,16 @@ FAILED = (TaskState.FAILED, TaskState.REJECTED)
 # The results of `service_state` that fail a health check.
 UNHEALTHY_STATES = ("failing", "incomplete")
 
-NEED = re.compile(r"(?:^|; )needs (.+?), ")  # in a filter's description of what a node lacks
+NEED = re.compile(r"(?:^|; )needs (.+?), ")  # matches a filter's description of what a node lacks
 
 START_S = 120.0
 START_MAX_S = 300.0
-"""A task is overdue if it does not run ``START_S`` seconds after its creation, which is enough to
-stop its predecessor and to pull an ordinary image. The start period and one interval of its health
-check are added, up to ``START_MAX_S`` in total: a long start period must not hide an outage."""
+"""A task is overdue if it is not running ``START_S`` seconds after its creation, which is enough
+time to stop its predecessor and to pull an ordinary image. If the task has a health check, its
+start period and one interval are added, up to ``START_MAX_S`` in total, so that a long start period
+cannot hide an outage."""
 
-NODES_NAMED_MAX = 3  # in the description of one problem
+NODES_NAMED_MAX = 3  # the maximum number of nodes that the description of one problem names
 
 NO_NODES: Mapping[str, Node] = MappingProxyType({})
 
@@ -74,11 +75,12 @@ class Diagnosis:
     error: str
     """The error in Docker's wording."""
     is_repeated: bool
+    """Whether a slot has failed more than once."""
     until: float
-    """The cluster time until which past failures count even if no task is missing; 0.0 if none
-    count."""
+    """The cluster time until which past failures count as a problem even if no task is missing; 0.0
+    if no failure counts."""
     plain: str = ""
-    """The error in plain words, if they say more than ``error``."""
+    """The error in plain words, if that is more informative than ``error``."""
 
     def __str__(self) -> str:
         prefix = "keeps failing: " if self.is_repeated else ""
@@ -102,8 +104,8 @@ class ServiceSummary:
     error: str
     """The same problem in Docker's wording."""
     pending_task: str
-    """If the problem is that a task has no node, its id. :func:`specific_reason` turns that task's
-    explanation into a more useful description than ``problem``."""
+    """If the problem is that a task has no node, that task's id. :func:`specific_reason` turns that
+    task's explanation into a more useful description than ``problem``."""
     until: float
     """The time at which this summary expires even if no object changes, because a failure stops
     counting or a task becomes overdue; 0.0 if it does not expire."""
@@ -119,7 +121,7 @@ def summarize(
     reported = [
         task for task in tasks if task.desired_state <= TaskState.COMPLETE and _is_serving(task)
     ]
-    serving = [task for task in reported if not _is_absent(nodes, task.node_id)]
+    serving = [task for task in reported if not _is_node_unready(nodes, task.node_id)]
     slots = _task_per_slot(service, tasks)
     has_no_node = is_pinned(service) and not slots and not has_never_run(service)
     stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
@@ -181,9 +183,12 @@ def service_state(service: Service, summary: ServiceSummary) -> str:
 
 
 def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
-    """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` means that it is a
-    manager that does not answer. A drained worker is in maintenance, and may be in any state.
-    An elastic replica without a vote may have left for good, as after every deployment."""
+    """Describe what is wrong with a node; "" if nothing is wrong.
+
+    ``is_unreachable`` means that the node is a manager that does not respond. Two cases are not
+    problems. A drained worker is under maintenance, so it may be in any state. A stopped elastic
+    replica without a vote may have left permanently, which happens after every deployment.
+    """
     name, policy = node.hostname or node.id, replica_policy(node.description)
     is_spare = node.manager is not None and not node.manager.is_voter
     if is_spare and policy is not None and policy.is_elastic and has_stopped(node):
@@ -201,14 +206,14 @@ def _is_serving(task: Task) -> bool:
     return task.state is TaskState.RUNNING and task.message != UNHEALTHY
 
 
-def _is_absent(nodes: Mapping[str, Node], node_id: str) -> bool:
+def _is_node_unready(nodes: Mapping[str, Node], node_id: str) -> bool:
     node = nodes.get(node_id)
     return node is not None and node.state is not NodeState.READY
 
 
 def _has_completed(service: Service, task: Task) -> bool:
     """Return whether a task has done its work. A service that publishes ports, or that restarts its
-    tasks after every exit, is meant to keep running, so its tasks never have."""
+    tasks after every exit, is meant to keep running, so its tasks never count as completed."""
     if task.state is not TaskState.COMPLETE:
         return False
     policy, endpoint = task.spec.restart, service.spec.endpoint
@@ -217,10 +222,11 @@ def _has_completed(service: Service, task: Task) -> bool:
 
 
 def _stranded_nodes(tasks: Iterable[Task], nodes: Mapping[str, Node]) -> list[str]:
-    """Return the absent nodes on which tasks were running when the swarm gave up on them."""
+    """Return the nodes that are not ready and whose tasks were running when the swarm lost contact
+    with them."""
     lost = (TaskState.RUNNING, TaskState.ORPHANED)
     return list(
-        {t.node_id: None for t in tasks if t.state in lost and _is_absent(nodes, t.node_id)}
+        {t.node_id: None for t in tasks if t.state in lost and _is_node_unready(nodes, t.node_id)}
     )
 
 
@@ -229,8 +235,8 @@ def _slot_of(service: Service, task: Task) -> int | str:
 
 
 def _task_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
-    """Return one task for each slot: the one that should run, or else the last one if it has ended
-    on its own."""
+    """Return one task for each slot: the task that should be running, or else the slot's newest
+    task if it has completed or failed."""
     by_node, newest = is_pinned(service), dict[int | str, Task]()
     for task in sorted(tasks, key=lambda t: (t.desired_state <= TaskState.COMPLETE, t.created_at)):
         if task.desired_state is not TaskState.REMOVE:
@@ -242,12 +248,14 @@ def _task_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
 def _without_recovered(
     service: Service, tasks: Collection[Task], nodes: Mapping[str, Node]
 ) -> list[Task]:
-    """Leave out the failures after which their slot had a working task, because they do not explain
-    why tasks are missing now."""
+    """Return the tasks without the failed tasks whose slot later had a working task. Those failures
+    do not explain why tasks are missing now."""
     worked_until: dict[int | str, float] = {}
     for task in tasks:
         if task.state >= TaskState.RUNNING and not _has_failed(task):
-            is_running = task.state is TaskState.RUNNING and not _is_absent(nodes, task.node_id)
+            is_running = task.state is TaskState.RUNNING and not _is_node_unready(
+                nodes, task.node_id
+            )
             slot, until = _slot_of(service, task), inf if is_running else task.status_at
             worked_until[slot] = max(until, worked_until.get(slot, 0.0))
     return [
@@ -260,8 +268,8 @@ def _without_recovered(
 def _first_overdue(
     service: Service, tasks: Iterable[Task], missing: Collection[Task], nodes: Mapping[str, Node]
 ) -> tuple[float, str]:
-    """Return the time from which a service's lack of tasks is a problem, and its description.
-    ``missing`` has the current task of each slot that does not serve."""
+    """Return the time from which a service's lack of tasks is a problem, and a description of that
+    problem. ``missing`` has the current task of each slot that has no running, healthy task."""
     if not missing:  # the leader, or a Docker manager, may not have created the tasks yet
         changed_at = max([service.updated_at, *(task.updated_at for task in tasks)])
         return changed_at + START_S, "some of its tasks were stopped, and are not restarted"
@@ -285,7 +293,7 @@ def _first_overdue(
 def _start_deadline(task: Task) -> float:
     if task.state >= TaskState.RUNNING:
         return 0.0
-    # In a gang, an update creates the task early, and sets `start_after` when the old one stops.
+    # In a gang, an update creates the task early, and sets `start_after` when the old task stops.
     started_at = task.start_after if task.origin is TaskOrigin.UPDATED else 0.0
     return max(started_at, task.created_at) + _start_allowance(task)
 
@@ -299,14 +307,14 @@ def _start_allowance(task: Task) -> float:
 
 
 def _no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
-    """Return why a global service or job has a task on no node."""
-    # It loads the scheduler, which commands rarely need.
+    """Return why a global service or job has no task on any node."""
+    # Imported here because the module loads the scheduler, which commands rarely need.
     from pyswarm.orchestrator.fit import meets_constraints
 
     constraints = service.spec.task.placement.constraints
     matching = [node for node in nodes.values() if meets_constraints(node, constraints)]
     tolerations = policy_of(service.spec).tolerations
-    refusals = sorted(_refusal(node, tolerations) for node in matching)
+    refusals = sorted(_rejection_reason(node, tolerations) for node in matching)
     if not refusals or "" in refusals:  # an available node fails a constraint on its neighbours
         listed = ", ".join(constraints)
         return (
@@ -316,8 +324,8 @@ def _no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
     return f"no node takes its tasks: {', '.join(refusals[:NODES_NAMED_MAX])}{suffix}"
 
 
-def _refusal(node: Node, tolerations: tuple[str, ...]) -> str:
-    """Return why a node takes no task with these tolerations; "" if it does."""
+def _rejection_reason(node: Node, tolerations: tuple[str, ...]) -> str:
+    """Return why a node rejects tasks with these tolerations; "" if it accepts them."""
     name = node.hostname or node.id
     if node.spec.availability is not Availability.ACTIVE:
         return (
@@ -423,10 +431,10 @@ def failed_before(retry: str, why: str) -> str:
 
 
 def diagnose_tasks(tasks: Collection[Task], spec_version: int) -> Diagnosis | None:
-    """Return the latest problem of a service with these tasks; None if none has one.
+    """Return the latest problem of a service with these tasks; None if no task has a problem.
 
-    Failures under a spec other than ``spec_version``, and those that a node caused, do not extend
-    ``until``, so they count only while tasks are missing.
+    Failures under a spec other than ``spec_version``, and failures that a node caused, do not
+    extend ``until``, so they count only while tasks are missing.
     """
     troubled = [task for task in tasks if has_problem(task)]
     last = latest_task(troubled)

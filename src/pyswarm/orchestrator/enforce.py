@@ -1,12 +1,13 @@
 """The constraint enforcer: rejects tasks whose node changed and no longer fits them.
 
 When an active node changes (labels, role, address, resources), the enforcer checks its tasks again:
-their constraints, their reservations, and the generic resources they hold. It rejects those that no
-longer fit, and the orchestrator replaces them elsewhere. If a node shrank, its older tasks stay.
-Paused and drained nodes are left alone.
+their constraints, their reservations, and the generic resources they hold. It rejects the tasks
+that no longer fit, and the orchestrator replaces them elsewhere. If a node shrank, its older tasks
+stay. Paused and drained nodes are left alone.
 
 A task passes if the node meets the constraints that the task was created with, or the service's
-current ones: so relaxing a constraint loses no tasks. The rolling update applies stricter ones.
+current constraints. So relaxing a constraint never loses a task, and stricter constraints are
+applied by the rolling update instead.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ class Enforcer:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Enforcer:
-        """Start with every node due."""
+        """Create the reconciler with every node queued for a check."""
         self = cls()
         self._due = dict.fromkeys(node.id for node in view.nodes())
         return self
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while nodes are left that did not fit into the last turn."""
+        """Return 0.0 while nodes remain that the last turn had no room to check."""
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:

@@ -79,7 +79,8 @@ def describe_error(error: str) -> str:
 
 
 def describe_problem(task: Task) -> str:
-    """Describe why a task failed, or what it waits for; "" if it does neither."""
+    """Describe why a task failed, or what it waits for; "" if it has not failed and is not
+    waiting."""
     note = split_note(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
         return note or ("waits for its health check" if _has_health_check(task) else "")
@@ -100,7 +101,7 @@ def _has_health_check(task: Task) -> bool:
 def short_task_name(task: Task, nodes: Mapping[str, str]) -> str:
     """Return the short name of a task: ``web.3``, or ``web.node-2`` in a global service.
 
-    ``nodes`` has the host names by id.
+    ``nodes`` maps node ids to host names.
     """
     slot = task.slot if task.has_slot_number else nodes.get(task.node_id, task.node_id)
     return f"{task.service_name}.{slot}"
@@ -110,7 +111,7 @@ def describe_task(task: Task, nodes: Mapping[str, str], *, is_stale: bool = Fals
     """Describe what a task does now, or how it ended: ``runs on node-2``.
 
     With ``is_stale``, its node is down or the swarm has no leader, so the state of an unfinished
-    task is only the last one known: ``was running on node-2``.
+    task is only the last known state: ``was running on node-2``.
     """
     text = STATES[task.state]
     if is_stale and task.state <= TaskState.RUNNING:
@@ -121,7 +122,7 @@ def describe_task(task: Task, nodes: Mapping[str, str], *, is_stale: bool = Fals
 def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:
     """Describe a change of an object; "" if it is not worth reporting.
 
-    ``old`` is None for a new object, ``new`` for a removed one.
+    ``old`` is None for a new object, and ``new`` is None for a removed object.
     """
     match new if new is not None else old:
         case Task():

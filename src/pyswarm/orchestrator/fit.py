@@ -30,7 +30,7 @@ def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
     """Return whether ``node`` satisfies every one of these constraints, regardless of its tasks.
 
     As in Swarm, a malformed constraint makes the whole list pass. Specs are checked before they are
-    stored, so there should be none.
+    stored, so no constraint should be malformed.
     """
     if not constraints:
         return True
@@ -39,7 +39,8 @@ def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
 
 
 def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:
-    """Return whether a new task of ``service`` may run despite the node's taints and its tasks.
+    """Return whether a new task of ``service`` may run on the node, given the node's taints and its
+    other tasks (the task's *neighbours*).
 
     Neither taints nor neighbours evict a task that is already there.
     """

@@ -5,12 +5,13 @@ checks its resources; until they suffice, the task waits on its node. A paused n
 and gets no new ones. A changed service is checked against all nodes, a changed node against all
 global services.
 
-If a service has constraints on neighbours (``services == cache``), a node gets its task once they
-hold. The task stays when they no longer hold.
+If a service has constraints on the other tasks of a node, its *neighbours* (``services == cache``),
+a node gets a task as soon as those constraints are met. The task stays even if they are later
+violated.
 
 A task that ended, and that the restart policy does not restart, still occupies its node. A task
-that was shut down because its node no longer fitted does not: when the node fits again, it gets a
-new task.
+that was shut down because its node no longer fitted does not occupy the node: when the node fits
+again, it gets a new task.
 
 A node that was paused during a rolling update comes back with an outdated task. As the update is
 over by then, that task is replaced at once.
@@ -57,7 +58,7 @@ class GlobalServices:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> GlobalServices:
-        """Start with every node due for every global service."""
+        """Create the reconciler with every node queued for a check against every global service."""
         self = cls()
         for service in view.services():
             if is_global(service):
@@ -81,10 +82,10 @@ class GlobalServices:
                     continue
                 old: Task = change.old
                 if old.service_id in self._services and old.desired_state < TaskState.REMOVE:
-                    self._nodes_of(old.service_id).add(old.node_id)
+                    self._pending_nodes_of(old.service_id).add(old.node_id)
         for node_id in self._nodes:
             for service_id in self._services:
-                self._nodes_of(service_id).add(node_id)
+                self._pending_nodes_of(service_id).add(node_id)
         self._nodes = {}
         for service_id in sorted(self._pending_nodes, key=lambda key: service_order(tx, key)):
             service = tx.service(service_id)
@@ -106,7 +107,8 @@ class GlobalServices:
             self._track(tx, new)
 
     def _track(self, view: Reader, service: Service) -> None:
-        """Add a global service, or update it, and check all nodes for it."""
+        """Start or continue tracking a global service, and queue all nodes for a check against
+        it."""
         self._services[service.id] = None
         if on_neighbours(service.spec.task.placement.constraints):
             self._with_neighbour_constraints[service.id] = None
@@ -121,15 +123,15 @@ class GlobalServices:
             task: Task = change.new or change.old
             for service_id in self._with_neighbour_constraints:
                 if service_id != task.service_id:
-                    self._nodes_of(service_id).update(id for id, _ in (old, new) if id)
+                    self._pending_nodes_of(service_id).update(id for id, _ in (old, new) if id)
 
     def _queue_all_nodes(self, view: Reader, service_id: str) -> None:
-        nodes = self._nodes_of(service_id)
+        nodes = self._pending_nodes_of(service_id)
         nodes.update(node.id for node in view.nodes())
         # Tasks may be left on nodes that were removed.
         nodes.update(task.node_id for task in view.tasks_of_service(service_id))
 
-    def _nodes_of(self, service_id: str) -> Backlog[str]:
+    def _pending_nodes_of(self, service_id: str) -> Backlog[str]:
         nodes = self._pending_nodes.get(service_id)
         if nodes is None:
             nodes = self._pending_nodes[service_id] = Backlog()
@@ -160,7 +162,8 @@ def _is_relevant(old: Service, new: Service) -> bool:
 
 
 def needs_task_on(service: Service, node: Node | None) -> bool:
-    """Return whether the service should have a task on this node."""
+    """Return whether the node is eligible for the service: it exists, is neither down nor drained,
+    and meets the service's constraints on nodes."""
     return (
         node is not None
         and not is_invalid_node(node)
@@ -169,9 +172,11 @@ def needs_task_on(service: Service, node: Node | None) -> bool:
 
 
 def wants_task_on(view: Reader, service: Service, node: Node | None, tasks: Sequence[Task]) -> bool:
-    """Return whether the service should have a task on this node, where it has ``tasks`` now.
+    """Return whether the service should have a task on this node, where it currently has ``tasks``.
 
-    A task stays when its neighbours change, but it gets no successor that could not be placed.
+    In addition to the node's eligibility, this considers its taints and the task's neighbours. An
+    existing task stays when those change, but it is not replaced by a task that could not be
+    placed.
     """
     if node is None or not needs_task_on(service, node):
         return False
@@ -184,7 +189,8 @@ def wants_task_on(view: Reader, service: Service, node: Node | None, tasks: Sequ
 def occupants(tasks: Sequence[Task], service: Service) -> list[Task]:
     """Return the tasks that occupy a node's slot; see :func:`~.task.updatable`.
 
-    A single task that was shut down with its node, rather than ended by itself, does not count.
+    A single task that the swarm shut down because its node no longer fitted does not count, unlike
+    a task that ended by itself.
     """
     live = updatable(tasks, service)
     if len(live) == 1 and not is_wanted(live[0]):

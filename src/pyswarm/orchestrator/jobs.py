@@ -4,10 +4,10 @@ A replicated job needs a number of completions, with a limit on tasks that run a
 count from 0. A global job needs one completion on every node that is ready, active and meets the
 constraints. Each update of the service starts a new *iteration*, and the unfinished tasks of
 earlier iterations are removed. A failed task is restarted in its slot by the restart policy
-(``any`` means ``on-failure`` here). A slot that the policy gives up on is not filled again.
-A job on a schedule gets an iteration when a run is due (``schedules``).
+(``any`` means ``on-failure`` here). A slot that the policy gives up on is not filled again. A job
+on a schedule gets an iteration when a run is due (see the module ``schedules``).
 
-Swarm looks at nodes only when the job or its tasks change. Here a node that joins, or begins to
+Swarm checks the nodes only when the job or its tasks change. Here a node that joins, or begins to
 fit, gets its task at once, so the outcome does not depend on timing.
 """
 
@@ -37,8 +37,8 @@ from pyswarm.orchestrator.task import (
 from pyswarm.store import Changes, Reader, Transaction
 
 RUNS_KEPT = 5
-"""The number of iterations whose ended tasks are kept, the current one included. Swarm keeps all of
-them."""
+"""The number of iterations whose ended tasks are kept, including the current iteration. Swarm keeps
+all of them."""
 
 
 class Jobs:
@@ -50,13 +50,14 @@ class Jobs:
     def __init__(self) -> None:
         self._due = ServiceBacklog()  # jobs to reconcile
         self._global: dict[str, None] = {}  # all global jobs
-        # The state of jobs that were reconciled before. Any other job is read as a whole when due.
+        # The cached state of jobs that were reconciled before. For any other job, all tasks are
+        # read when it is next reconciled.
         self._runs: dict[str, Run] = {}  # replicated jobs
         self._nodes: dict[str, Backlog[str]] = {}  # global jobs: the nodes to check again
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Jobs:
-        """Start with every job due, except those that obviously have finished."""
+        """Create the reconciler with every job queued, except jobs that have obviously finished."""
         self = cls()
         for service in view.services():
             if not _has_finished(view, service):
@@ -135,7 +136,7 @@ class Jobs:
         if isinstance(service.spec.mode, ReplicatedJob):
             run = self._run_of(tx, service)
             return run is not None and _fill_slots(tx, service, service.spec.mode, run, rng)
-        nodes = self._nodes_of(tx, service)
+        nodes = self._pending_nodes_of(tx, service)
         while nodes is not None and (node_id := nodes.first()) is not None:
             if tx.room <= 0:
                 return False
@@ -159,8 +160,9 @@ class Jobs:
         run.touched.clear()
         return run
 
-    def _nodes_of(self, tx: Transaction, service: Service) -> Backlog[str] | None:
-        """Return the nodes to check, at first all of them; None if the turn is full."""
+    def _pending_nodes_of(self, tx: Transaction, service: Service) -> Backlog[str] | None:
+        """Return the nodes to check, which on the first call are all nodes; None if the turn is
+        full."""
         assert service.job_status is not None
         nodes = self._nodes.get(service.id)
         if nodes is None:
@@ -201,7 +203,8 @@ def _may_free_slot(old: Task, new: Task | None) -> bool:
 
 
 def _current_tasks(tx: Transaction, service: Service, iteration: int) -> list[Task] | None:
-    """Return the current iteration's tasks and remove earlier ones; None if the turn is full."""
+    """Return the current iteration's tasks and remove the obsolete tasks of earlier iterations;
+    None if the turn is full."""
     current: list[Task] = []
     for task in tx.tasks_of_service(service.id):
         if task.job_iteration == iteration:
@@ -215,7 +218,8 @@ def _current_tasks(tx: Transaction, service: Service, iteration: int) -> list[Ta
 
 
 def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
-    """Return whether an earlier iteration's task must go: it is unfinished, or too old to keep."""
+    """Return whether an earlier iteration's task must be removed, because it is unfinished, or too
+    old to keep."""
     if task.desired_state is TaskState.REMOVE:
         return False
     if not has_ended(task):
@@ -274,10 +278,10 @@ def _takes_jobs(node: Node, service: Service) -> bool:
 
 
 def _is_satisfied(tasks: Sequence[Task]) -> bool:
-    """Return whether a node with these tasks, oldest first, needs no new one in this iteration.
+    """Return whether a node with these tasks, oldest first, needs no new task in this iteration.
 
-    That is so if one is in progress or complete, or if the last one failed and the policy does not
-    restart it. A task that failed while its node took no tasks is restarted.
+    That is the case if a task is in progress or complete, or if the last task failed and the policy
+    does not restart it. A task that failed while its node accepted no tasks is restarted.
     """
     if any(
         task.desired_state <= TaskState.COMPLETE or task.state is TaskState.COMPLETE

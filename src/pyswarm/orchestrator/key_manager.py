@@ -28,7 +28,7 @@ class KeyManager:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> KeyManager:
-        """Start from the networks in the store."""
+        """Create the reconciler from the encrypted networks in the store."""
         self = cls()
         self._encrypted = {network.id: None for network in view.networks() if network.is_encrypted}
         self._read(view)
@@ -41,7 +41,7 @@ class KeyManager:
     def reconcile(
         self, tx: Transaction, changed: Sequence[Change], now: float, rng: Rng, /
     ) -> None:
-        """Begin the interval that ``now`` is in, unless it has begun."""
+        """Record the key interval that contains ``now``, unless it is already recorded."""
         for change in changed:
             if change.kind == "network":
                 self._encrypted.pop(change.id, None)

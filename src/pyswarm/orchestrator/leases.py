@@ -7,8 +7,8 @@ They catch up with that log before each query, and are rolled back with a reques
 (``Transaction.follow``). The address pool and the VXLAN ids share one undo journal for this.
 Choosing a subnet leases nothing; writing the network does.
 
-When a new turn begins, the last one was either committed or dropped. The version that the new turn
-is based on shows which, and the leases of a dropped turn are undone.
+When a new turn begins, the previous turn was either committed or dropped. The version that the new
+turn is based on shows which of the two happened, and the leases of a dropped turn are undone.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ class Leases:
         self._journal = Journal()
         self._pool: AddressPool | None = None  # None until there is a swarm
         self._ids = VxlanIds(journal=self._journal)
-        self._shared: dict[int, int] = {}  # VXLAN id -> its networks beyond the first
+        # VXLAN id -> the number of additional networks that use it.
+        self._shared: dict[int, int] = {}
         self._recent: RecentHolders[int] = RecentHolders()  # by network: the last id chosen for it
         self._published = PublishedPorts()
         self._ingress: dict[str, None] = {}  # the id of the ingress network, if there is one
@@ -78,10 +79,10 @@ class Leases:
     ) -> Network:
         """Return ``network`` with subnets, gateways and VXLAN ids that are free in ``tx``.
 
-        The request that creates the network calls this, so that it fails at once if there are none.
-        Subnets in the spec are taken as given. Otherwise the network gets the lowest free subnet of
-        the swarm's pools, and ``ingress`` the highest. A network with a custom IPAM driver stays as
-        it is until the driver has ``granted`` its subnets.
+        The request that creates the network calls this, so that it fails at once if nothing is
+        free. Subnets in the spec are taken as given. Otherwise the network gets the lowest free
+        subnet of the swarm's pools, and ``ingress`` the highest. A network with a custom IPAM
+        driver stays as it is until the driver has ``granted`` its subnets.
 
         Raises:
             PoolExhausted: the pools have no free subnet.
@@ -119,7 +120,7 @@ class Leases:
     # -- following the open transaction
 
     def follow(self, tx: Transaction) -> None:
-        """Apply the writes of ``tx`` so far, after keeping or undoing those of the previous
+        """Apply the writes of ``tx`` so far, after keeping or undoing the writes of the previous
         turn."""
         if tx is not self._tx:
             self._end(tx)

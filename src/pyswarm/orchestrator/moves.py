@@ -1,17 +1,17 @@
-"""Moves: a running task gets a successor on another node, and is shut down once that one runs.
+"""Moves: a running task gets a successor on another node, and is shut down once the successor runs.
 
 Tasks leave a drained node in this way if the order is start-first (:mod:`~pyswarm.model.draining`).
 The other reason is a rebalance: its request marks each task with the node that it is to move to
 (``move_to``), and nothing moves without such a request.
 
-All state is in the tasks, so a new leader continues where the last one was. The successor names the
-task that it ``takes_over`` from, and both run meanwhile. When it is observed running (and healthy,
-if it has a health check), the old task is shut down.
+All state is in the tasks, so a new leader continues where the previous leader stopped. The
+successor names the task that it ``takes_over`` from, and both tasks run in the meantime. When the
+successor is observed running (and healthy, if it has a health check), the old task is shut down.
 
-A rebalance moves as many tasks of a service at once as its updates may replace, and none while an
-update is in progress. If a successor fails, or its node has no room any more, all marks are
-removed: every task then stays where it is, moved or not. After a drain, a successor that failed is
-followed by another one, after a longer delay each time.
+A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates allows,
+and none while an update is in progress. If a successor fails, or its node has no room any more, all
+marks are removed: every task then stays where it is, moved or not. After a drain, a successor that
+failed is followed by another successor, after a longer delay each time.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from pyswarm.store import Change, Changes, Reader, Transaction
 
 
 class Moves:
-    """Creates the successors of tasks that are to move, and shuts the old ones down once their
+    """Creates the successors of tasks that are to move, and shuts the old tasks down once their
     successors run."""
 
     __slots__ = ("_due", "_leaving")
@@ -51,15 +51,15 @@ class Moves:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Moves:
-        """Start with every task that may have to move."""
+        """Create the reconciler, tracking every task that may have to move."""
         self = cls()
         for task in view.tasks():
             if task.move_to or task.takes_over or is_invalid_node(view.node(task.node_id)):
-                self._note(task)
+                self._track(task)
         return self
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while services are left that did not fit into the last turn."""
+        """Return 0.0 while services remain that the last turn had no room to check."""
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
@@ -71,7 +71,7 @@ class Moves:
                 self._due.add(change.id)
             elif change.kind == "node" and _may_drain(change):
                 for task in tx.tasks_of_node(change.id):
-                    self._note(task)
+                    self._track(task)
             elif change.kind == "node" and self._leaving and _was_unavailable(change):
                 ids = (task.service_id for task in tx.tasks_of_node(change.id))
                 self._due.update(id for id in ids if id in self._leaving)
@@ -82,17 +82,17 @@ class Moves:
         old: Task | None = change.old
         new: Task | None = change.new
         if new is not None and (new.move_to or new.takes_over):
-            self._note(new)
+            self._track(new)
         elif new is not None and new.state is TaskState.RUNNING and old is not None:
             if old.state is not new.state and is_invalid_node(tx.node(new.node_id)):
-                self._note(new)
+                self._track(new)
         elif (leaving := self._leaving.get((new or change.old).service_id)) and (
-            # An update's task that has failed no longer replaces the one that is to leave.
+            # A failed task of an update no longer replaces the task that has to move.
             change.id in leaving or new is None or has_ended(new)
         ):
             self._due.add((new or change.old).service_id)
 
-    def _note(self, task: Task) -> None:
+    def _track(self, task: Task) -> None:
         if task.service_id:
             self._due.add(task.service_id)
             if is_wanted(task):
@@ -154,7 +154,8 @@ class Moves:
 
 
 def _may_drain(change: Change) -> bool:
-    """Return whether a node's change may be a drain, or change the order of one."""
+    """Return whether a node's change may be a drain, or may change the order (start-first or
+    stop-first) of a drain."""
     old: Node | None = change.old
     new: Node | None = change.new
     return new is not None and is_invalid_node(new) and (old is None or old.spec != new.spec)
@@ -167,7 +168,7 @@ def _was_unavailable(change: Change) -> bool:
 
 
 def successors(tx: Reader, task: Task) -> list[Task]:
-    """Return the tasks that were to take over from this one, oldest first."""
+    """Return the tasks that were created to take over from ``task``, oldest first."""
     siblings = tx.tasks_of_slot(task.service_id, task.slot)
     return [other for other in siblings if other.takes_over == task.id]
 
@@ -184,7 +185,7 @@ def _is_replaced_by_update(tx: Reader, task: Task) -> bool:
 
 
 def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
-    """Give a task of a drained node a successor, unless one is in progress.
+    """Give a task of a drained node a successor, unless a successor is already in progress.
 
     A failed successor counts as in progress until its delay is over and ``Restarts`` shuts it down.
     """
@@ -227,7 +228,7 @@ def _move(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
 
 
 def _is_placeable(tx: Reader, task: Task) -> bool:
-    """Return whether the task has a node, or may get the one that it was created for."""
+    """Return whether the task has a node, or may still get the node that it was created for."""
     if task.state > TaskState.PENDING:
         return True
     return not task.err and (not task.node_id or tx.node(task.node_id) is not None)
@@ -243,7 +244,8 @@ def _end_if_failed(tx: Transaction, last: Task) -> None:
 
 
 def _stop_rebalance(tx: Transaction, failed: Task) -> None:
-    """Remove all marks: the tasks that have not moved yet stay where they are."""
+    """Clear ``move_to`` on all tasks, so that the tasks that have not moved yet stay where they
+    are."""
     reason = because("move-failed", failed.service_name, failed.slot)
     for task in tx.tasks():
         if task.move_to and is_wanted(task):

@@ -1,6 +1,6 @@
 """All reconcilers, in the order in which each round of a turn calls them.
 
-Rounds repeat until no reconciler writes any more, so the order mostly decides how many rounds a
+Rounds repeat until no reconciler writes anything, so the order mostly decides how many rounds a
 turn takes. One rule depends on it: an update must count a failed task before that task is
 restarted, and before the reaper may delete it.
 """
@@ -33,7 +33,8 @@ class StoreReconciler(Reconciler[Transaction, Change], Protocol):
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Self:
-        """Create a reconciler from the store that decides as a long-lived one would."""
+        """Create a reconciler from the store. It must make the same decisions as a reconciler that
+        has been running all along."""
         ...
 
 

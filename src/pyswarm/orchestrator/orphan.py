@@ -1,8 +1,8 @@
 """Orphaned tasks: their node was removed, or has been down for a day.
 
 A node that went down may come back, and until then nobody knows whether its tasks still run. After
-24 hours they become ORPHANED, which frees their addresses and lets the reaper delete those that
-were to be removed. When a node is removed, its tasks become ORPHANED at once.
+24 hours they become ORPHANED, which frees their addresses and lets the reaper delete the tasks that
+were marked for removal. When a node is removed, its tasks become ORPHANED at once.
 
 This reconciler also handles a node that still sends heartbeats but reports an outage of its
 executor: it marks that node as down when its grace period ends at ``down_at``.
@@ -38,10 +38,11 @@ class Orphans:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Orphans:
-        """Start with the deadlines of nodes that are down, and with tasks whose node is gone."""
+        """Create the reconciler with the deadlines of nodes that are down, and queue the removed
+        nodes that still have tasks."""
         self = cls()
         for node in view.nodes():
-            self._note(node)
+            self._update_deadline(node)
         for task in view.tasks():
             if may_hold_node(task) and view.node(task.node_id) is None:
                 self._due.add(task.node_id)
@@ -60,20 +61,20 @@ class Orphans:
                 self._deadlines.discard(change.id)
                 self._due.add(change.id)
             else:
-                self._note(change.new)
+                self._update_deadline(change.new)
         self._due.update(self._deadlines.pop_due(now))
         while (node_id := self._due.first()) is not None:
             node = tx.node(node_id)
             if node is not None and node.state is NodeState.UNKNOWN:
                 reason = Reason("node-state", (str(NodeState.DOWN),))
-                self._note(tx.update(replace(node, state=NodeState.DOWN), reason))
+                self._update_deadline(tx.update(replace(node, state=NodeState.DOWN), reason))
                 continue
             is_due = node is None or node.down_at + ORPHAN_AFTER <= now
             if is_due and not orphan_tasks(tx, node_id, is_removed=node is None):
                 return
             self._due.discard(node_id)
 
-    def _note(self, node: Node) -> None:
+    def _update_deadline(self, node: Node) -> None:
         self._due.discard(node.id)
         if node.state is NodeState.DOWN:
             self._deadlines.set(node.id, node.down_at + ORPHAN_AFTER)

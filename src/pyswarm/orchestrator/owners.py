@@ -1,11 +1,11 @@
 """Garbage-collects the objects that a controller created, once their owner is gone.
 
 Services and application objects are removed at once. A secret, config or network stays for as long
-as a service or task uses it, and its removal is retried whenever one of those changes.
+as a service or task uses it, and its removal is retried whenever a service or task changes.
 
 If an object has to stay, its ``owner`` field is set to the name of its former owner, ``Kind/name``.
-A new object with that name inherits it. The new object's controller would otherwise find and rely
-on something that is about to disappear.
+A new object with that name becomes its owner. Otherwise, the new owner's controller would find and
+rely on an object that is about to disappear.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def owner_exists(view: Reader, owner: str) -> bool:
 
 
 def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool = False) -> None:
-    """Delete an object. If its kind has a finalizer, only mark it, unless ``force`` is set."""
+    """Delete an object. If its kind has a finalizer, only mark it for deletion, unless ``force`` is
+    set."""
     extension: Extension | None = tx.by_name("extension", resource.spec.kind)
     if force or extension is None or not extension.has_finalizer:
         tx.delete("resource", resource.id, reason)
@@ -67,28 +68,28 @@ class OwnedObjects:
         """Record the objects whose owners were removed, and remove as many of them as possible."""
         for change in changed:
             if change[2] is None and change[0] in OWNER_KINDS:
-                self._note(tx, change[1])
+                self._record_ownerless(tx, change[1])
         self._is_due = False
         while self._ownerless and self._collect(tx):
             pass
         if not self._is_due:
             self._transfer_ownership(tx)
 
-    def _note(self, tx: Transaction, owner: Resource | Lock) -> None:
+    def _record_ownerless(self, tx: Transaction, owner: Resource | Lock) -> None:
         name = owner.spec.name if isinstance(owner, Resource) else ""
         for kind in OWNABLE_KINDS:
             for obj in tx.select(kind, "owner", owner.id):
                 self._ownerless[kind, obj.id] = name
 
     def _collect(self, tx: Transaction) -> bool:
-        """Make one pass; return whether another one may find more."""
+        """Make one pass over the ownerless objects. Return whether another pass may remove more."""
         mark = tx.mark()
         for (kind, id), name in list(self._ownerless.items()):
             obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
             if obj is None:
                 del self._ownerless[kind, id]
             elif new_owner is not None and new_owner.version < tx.version:
-                continue  # its controller may have seen it already
+                continue  # the new owner's controller may already have seen the object
             elif _is_removable(tx, kind, obj):
                 if tx.room <= 0:
                     self._is_due = True
@@ -106,11 +107,11 @@ class OwnedObjects:
             return
         discard(tx, obj, reason)
         if tx.get(kind, obj.id) is None:
-            self._note(tx, obj)
+            self._record_ownerless(tx, obj)
 
     def _transfer_ownership(self, tx: Transaction) -> None:
         """Transfer each object that has to stay to the new owner with the same name, or leave it
-        for a future one."""
+        for a future owner."""
         for (kind, id), name in list(self._ownerless.items()):
             obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
             if not name or (new_owner is None and obj.owner == name):
@@ -126,7 +127,7 @@ class OwnedObjects:
 
 
 def _new_owner(view: Reader, name: str) -> Resource | None:
-    """Return the object that now has the name of a removed one."""
+    """Return the object that now has the name of a removed owner."""
     owner: Resource | None = view.by_name("resource", name) if name else None
     return owner
 

@@ -2,8 +2,9 @@
 
 The scheduler decides (:mod:`pyswarm.scheduler`); the placer passes changes to it and writes its
 decisions. Both see a task from PENDING on, when the allocator is done with it. A task without a
-node gets one. A task that was created for a node (a global service's) is confirmed there. The
-scheduler counts its decisions at once, so it ignores them when they come back as changes.
+node is assigned to a node. A task that was created for a particular node, as in a global service,
+is confirmed on that node. The scheduler counts its decisions at once, so it ignores them when they
+come back as changes.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Placer:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:
-        """Start with every pending task due."""
+        """Create the placer with a new scheduler, in which every pending task is queued."""
         scheduler = load_scheduler(make_scheduler(), view, view.tasks())
         for node_id in scheduler.failures.expire(now):
             scheduler.improve(node_id)
@@ -65,7 +66,7 @@ class Placer:
         return isinstance(obj, Task) and obj.state > TaskState.PENDING
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while decisions are left that did not fit into the last turn."""
+        """Return 0.0 while decisions remain that the last turn had no room for."""
         return 0.0 if self.scheduler.is_due or self._upgraded_in else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
@@ -133,7 +134,8 @@ def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
     tx.update(task, because("evicted", task.err))
     service = tx.service(task.service_id)
     siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
-    if service is not None and not any(map(is_wanted, siblings)):  # an update may have added one
+    # An update may have added a successor.
+    if service is not None and not any(map(is_wanted, siblings)):
         successor = new_task(
             tx,
             service_for_successor(service, task, tx),
@@ -149,7 +151,8 @@ def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
 
 
 def _record_slot_nodes(tx: Transaction, service_id: str) -> None:
-    """Store where a sticky service's slots are, since their old tasks are eventually deleted."""
+    """Store the node of each slot of a sticky service, since the slots' old tasks are eventually
+    deleted."""
     if (service := tx.service(service_id)) is None:
         return
     nodes: tuple[str, ...] = ()

@@ -1,8 +1,9 @@
 """Published ports: the conflict check of a request, and the allocation of ingress ports.
 
 An ingress port belongs to one service in the whole swarm. A port that the spec names is checked in
-the request (:func:`check_ports`). Otherwise the allocator chooses one from 30000-32767, which the
-service keeps as long as it publishes the same target. The scheduler takes care of host ports.
+the request (:func:`check_ports`). Otherwise the allocator chooses a port from 30000-32767, which
+the service keeps as long as it publishes the same target port. The scheduler takes care of host
+ports.
 """
 
 from __future__ import annotations
@@ -107,7 +108,8 @@ def _key(port: PortConfig) -> PortKey:
 
 
 def _target_key(port: PortConfig) -> tuple[str, str, int, str]:
-    """Return the fields by which an update recognises a port, to keep its chosen number."""
+    """Return the fields by which an update recognises a port, so that the port keeps the number
+    that was chosen for it."""
     return port.name, str(port.protocol), port.target_port, str(port.publish_mode)
 
 
@@ -132,7 +134,7 @@ class IngressPorts:
         for protocol, number in keys:
             self._leases.allocate(protocol, number, holder=holder)
         self._held[service.id] = keys
-        self._note(service.id, age, endpoint.spec.ports, endpoint.ports)
+        self._record_chosen(service.id, age, endpoint.spec.ports, endpoint.ports)
 
     def allocate(self, service: Service, age: Age) -> tuple[PortConfig, ...]:
         """Lease the service's ports and return them, with numbers, in the order of its spec.
@@ -176,12 +178,12 @@ class IngressPorts:
             port if port.published_port == number else attrs.evolve(port, published_port=number)
             for port, number in zip(wanted, numbers, strict=True)
         )
-        self._note(service.id, age, wanted, given)
+        self._record_chosen(service.id, age, wanted, given)
         return given
 
     def release_unused(self, service: Service) -> bool:
         """Free the ports that the service's spec does not ask for any more, so that another service
-        can have them in the same turn. Return whether there were any."""
+        can have them in the same turn. Return whether any port was freed."""
         held = self._held.get(service.id, ())
         if not held:
             return False
@@ -202,7 +204,7 @@ class IngressPorts:
             recent.drop(service_id)
         return bool(held)
 
-    def _note(
+    def _record_chosen(
         self, service_id: str, age: Age, wanted: Sequence[PortConfig], given: Sequence[PortConfig]
     ) -> None:
         """Record the last port chosen for the service, for each protocol."""

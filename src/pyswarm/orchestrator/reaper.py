@@ -3,13 +3,15 @@
 It has three duties. It marks the tasks of a deleted service for removal. It deletes a task marked
 for removal once the task has stopped, or if it never reached a node. And it limits how many tasks
 each slot keeps, the running one included: to the swarm's history limit, or to ``max_attempts`` + 1
-if the restart policy has a limit. The tasks that count against that limit are never deleted. Of the
-others, the oldest go first; during a rolling update the update's own tasks go last, because its
-progress is read from them.
+if the restart policy has a limit.
+
+Tasks from which restart attempts are counted against ``max_attempts`` are never deleted. Of the
+other ended tasks, the oldest are deleted first. During a rolling update, the tasks that the update
+created are deleted last, because its progress is read from them.
 
 Swarm collects tasks for 250 ms to delete them in batches; here a turn is a batch already. The
-completed tasks of a job are its results: they stay until the job is removed or has run several
-times again (``jobs.RUNS_KEPT``). Only its failed attempts count as history.
+completed tasks of a job are its results: they stay until the job is removed or has run several more
+times (``jobs.RUNS_KEPT``). Only its failed attempts count as history.
 """
 
 from __future__ import annotations
@@ -42,17 +44,18 @@ class Reaper:
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
     def __init__(self) -> None:
-        self._deleted_services: dict[str, None] = {}  # their tasks are not all marked yet
+        self._deleted_services: dict[str, None] = {}  # services whose tasks are not all marked yet
         self._removed: Backlog[str] = Backlog()  # tasks marked for removal
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Reaper:
-        """Start with every task marked for removal, and every slot with several tasks."""
+        """Create the reaper, and queue every task marked for removal and every slot with several
+        tasks."""
         self = cls()
         seen: dict[SlotName, None] = {}
         for task in view.tasks():
-            name = self._slot_of(view, task)
+            name = self._triage(view, task)
             if name in seen:
                 self._slots.add(name)
             elif name is not None:
@@ -80,12 +83,14 @@ class Reaper:
             self._trim(tx)
 
     def _queue(self, view: Reader, task: Task) -> None:
-        name = self._slot_of(view, task)
+        name = self._triage(view, task)
         if name is not None:
             self._slots.add(name)
 
-    def _slot_of(self, view: Reader, task: Task) -> SlotName | None:
-        """Return the task's slot if it may exceed its limit; queue a task marked for removal."""
+    def _triage(self, view: Reader, task: Task) -> SlotName | None:
+        """Queue a task that can be deleted, or whose service is gone, and return None. Otherwise
+        return the task's slot, so that the caller can check its history limit. A task that is
+        marked for removal but still stopping, or that has no service, also gives None."""
         if _is_reapable(task):
             self._removed.add(task.id)
         elif task.service_id and task.desired_state is not TaskState.REMOVE:
@@ -157,7 +162,8 @@ def _max_attempts(service: Service) -> int:
 
 
 def history_limit(reader: Reader, service: Service) -> int | None:
-    """Return the number of tasks that each slot of the service keeps, at least 1; None for all."""
+    """Return the number of tasks that each slot of the service keeps, at least 1; None if all tasks
+    are kept."""
     attempts = _max_attempts(service)
     if attempts > 0:
         return attempts + 1

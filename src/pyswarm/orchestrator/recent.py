@@ -1,8 +1,10 @@
-"""Tracks the address or port of the most recently created object that holds one.
+"""Tracks the address or port of the most recently created object that holds an address or port (a
+*holder*).
 
-The search for a free address or port continues after the last one allocated. That position is not
-stored: it follows from what the newest remaining holder has, so every manager derives the same one.
-New holders nearly always sort last, and dropped ones are skipped when the search reaches them.
+The search for a free address or port continues after the one that was allocated last. That position
+is not stored. It is derived from the newest remaining holder, so every manager computes the same
+position. New holders nearly always sort last, and dropped holders are skipped when a lookup reaches
+them.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ Age = tuple[float, int, str, int, str]
 """The sort key of a holder: creation time, then kind, service, slot and id."""
 
 _SLACK = 64
-"""The list is rebuilt when its stale entries outnumber the live ones by more than this."""
+"""The list is rebuilt when its stale entries outnumber the live entries by more than this."""
 
 
 class RecentHolders(Generic[V]):

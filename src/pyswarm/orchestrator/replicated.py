@@ -3,11 +3,11 @@
 A service is reconciled when it changed, or when one of its slots may have died. A slot is alive
 while :func:`~pyswarm.orchestrator.task.updatable` finds a task in it. If there are too few live
 slots, new tasks fill the lowest free numbers. If there are too many, :func:`victim_slots` chooses
-the ones to remove. Dead slots beyond the replicas are removed too.
+the slots to remove. Dead slots beyond the number of replicas are removed too.
 
-Swarm deletes the tasks of a dead slot at once, even one that its node is still stopping. Here such
-a task gets the desired state REMOVE, and the reaper deletes it once it has stopped. So the task's
-address is not leased again while it may still be in use.
+Swarm deletes the tasks of a dead slot at once, even a task that its node is still stopping. Here
+such a task gets the desired state REMOVE, and the reaper deletes it once it has stopped. So the
+task's address is not leased again while it may still be in use.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Replicated:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Replicated:
-        """Start with every replicated service due."""
+        """Create the reconciler with every replicated service queued."""
         self = cls()
         for service in view.services():
             if is_replicated(service):
@@ -115,7 +115,7 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     if (missing := replicas - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
         done = _create(tx, service, _free_slots(alive, min(missing, allowed)), rng) == missing
-        # The numbers are sorted, so bisection counts the free slots below each dead one.
+        # The numbers are sorted, so bisection counts the free slots below each dead slot.
         numbers = list(alive)
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}
         # A dead slot that is about to be filled keeps its history.
@@ -168,8 +168,9 @@ def _remove(
 def victim_slots(alive: dict[int, list[Task]], keep: int) -> list[int]:
     """Return the slots to remove so that ``keep`` remain, in ascending order.
 
-    Slots without exactly one placed task go first, then those on the nodes with most of the
-    service's tasks. Among equals, slots that do not run and slots with high numbers go first.
+    Slots without exactly one placed task are removed first, then the slots on the nodes with most
+    of the service's tasks. Ties are broken by removing slots without a running task first, then
+    slots with high numbers.
     """
     ordered = sorted(alive, key=lambda slot: (not _is_running(alive[slot]), slot))
     tasks_per_node: dict[str, int] = {}

@@ -10,14 +10,15 @@ All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the en
 ``replaces`` is the task to wait for. The slot keeps its reserved resources meanwhile
 (``kept_room``). A successor that ends while it waits gets its own successor only when its delay is
 over, so a crash loop respects the delay. Attempts are counted from the tasks in the store that
-ended by themselves, so a drain or the loss of a node uses up none.
+ended by themselves, so a drain or the loss of a node uses up no attempt.
 
-The first tasks of a service that starts after others wait in the same way (``depends_on``).
+The first tasks of a service that starts after other services wait in the same way (see
+``depends_on``).
 
-If a drain starts successors first, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
+If a drain's order is start-first, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
 
 A completed job task is not restarted. A global service's task is restarted on its own node, unless
-the node takes no tasks or no longer fits.
+the node accepts no tasks or no longer fits.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class Restarts:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Restarts:
-        """Start with every task that may need a restart or a start."""
+        """Create the reconciler, and queue every task that may need a restart or a start."""
         self = cls()
         for task in view.tasks():
             if _needs_check(task, view):
@@ -106,7 +107,7 @@ class Restarts:
         if self._waiting_for_service and new is not None:
             self._to_check.update(self._waiting_for_service.pop(new.service_id, ()))
         if old is not None and old.desired_state is TaskState.READY:
-            # It is checked below if it still waits.
+            # The task is queued again below if it still waits.
             for waiting in self._waiting_for_service.values():
                 waiting.pop(old.id, None)
         if new is None or has_stopped(new, tx):
@@ -123,7 +124,8 @@ class Restarts:
     def _on_node(self, tx: Transaction, change: Change) -> None:
         old: Node | None = change.old
         new: Node | None = change.new
-        # A node that returns may hold a failed task of a global job, which had to wait for it.
+        # A node that returns may hold a failed task of a global job, which could not be restarted
+        # without the node.
         if not is_invalid_node(new) and (old is None or not is_invalid_node(old)):
             return
         if old is not None and new is not None and (old.state, old.spec) == (new.state, new.spec):
@@ -164,7 +166,7 @@ class Restarts:
         old = tx.task(task.replaces) if task.replaces else None
         if old is None or has_stopped(old, tx):
             return True
-        if not is_wanted(old):  # a gang's update stops it only once its successor fits
+        if not is_wanted(old):  # a gang's update stops the old task only once its successor fits
             until = _waits_since(task) + OLD_TASK_TIMEOUT
             if now >= until:
                 return True
@@ -251,8 +253,9 @@ def _is_policy_applicable(service: Service, task: Task, node: Node | None) -> bo
 
 
 def _successor(view: Reader, service: Service, siblings: Sequence[Task]) -> Task | None:
-    """Return the slot's live task of the current spec, if it already has one. A start-first update
-    creates it while the old task, which has now ended, still runs."""
+    """Return the slot's live task of the current spec, or None. A start-first update creates such a
+    task while the old task is still running, so the old task may already have a successor when it
+    ends."""
     others = [other for other in siblings if is_wanted(other) and not has_ended(other)]
     if not others:
         return None

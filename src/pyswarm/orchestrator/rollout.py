@@ -1,26 +1,28 @@
-"""The state of one rolling update: the phase of each slot, which is next, and when the update ends.
+"""The state of one rolling update: the phase of each slot, which slot is next, and when the update
+ends.
 
-A slot is DIRTY if it has several live tasks, or a single outdated one. The update takes the slot:
-it creates a task of the new spec, or keeps one that exists. The slot is BUSY until that task has
-come up, that is, was first seen running or ended before. Then the slot is UP, and for ``delay``
-seconds it still counts against ``parallelism``. When no slot is dirty, busy or delayed, the final
-monitoring period begins: ``monitor`` seconds or, if ``delay`` is not shorter, ``delay`` + 1
-seconds.
+A slot is DIRTY if it has several live tasks, or a single outdated task. When the update *starts* a
+slot, it creates a task of the new spec there, or keeps such a task if the slot already has one. The
+slot is BUSY until that task has *come up*, which means that it was seen running or that it ended
+without ever running. Then the slot is UP, and for ``delay`` seconds it still counts against
+``parallelism``. When no slot is dirty, busy or delayed, the final monitoring period begins. It
+lasts ``monitor`` seconds, or ``delay`` + 1 seconds if ``delay`` is at least ``monitor``.
 
 Containers take seconds to replace, so an update notices a version that crashes early before it has
-taken many slots. Processes and functions take milliseconds. An update without a ``delay`` therefore
-puts the first new one on *trial*: it takes no more slots until one has run for a few seconds.
+started many slots. Processes and functions take only milliseconds. An update without a ``delay``
+therefore gives the first new process or function a *trial* period: the update starts no more slots
+until a new task has run for a few seconds.
 
 A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
 of the new spec at once, outside ``parallelism``, and the update does not wait for it. A busy slot
 does block the update when its new task cannot be placed, because the new spec may fit nowhere, and
-continuing would stop every task. If its node was drained or lost, the slot becomes UNPLACED
-instead.
+continuing would stop every task. If the slot's previous node was drained or lost, the slot becomes
+UNPLACED instead.
 
-All of this is read from the tasks, so a new leader continues where the old one stopped, with the
-same deadlines. A task that this update created has the origin UPDATED, the service's spec version,
-and a creation time after the update's ``started_at``. An older task that the update kept has the
-origin UPDATED and a ``start_after`` since ``started_at``.
+All of this is read from the tasks, so a new leader continues where the previous leader stopped,
+with the same deadlines. A task that this update created has the origin UPDATED, the service's spec
+version, and a creation time after the update's ``started_at``. An older task that the update kept
+has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
 """
 
 from __future__ import annotations
@@ -53,7 +55,8 @@ from pyswarm.orchestrator.task import (
 from pyswarm.store import Reader
 
 FINAL_SLACK = 1.0
-"""Seconds by which the final period exceeds a delay that is not shorter than ``monitor``."""
+"""The final monitoring period lasts ``delay`` plus this many seconds if ``delay`` is at least
+``monitor``."""
 
 Key = tuple[int, str]
 _FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
@@ -84,7 +87,7 @@ def settings(service: Service) -> UpdateConfig:
 
 
 def live_tasks(tasks: list[Task], service: Service, reader: Reader) -> list[Task]:
-    """Return the live tasks of a slot; none for a global service whose node takes no tasks."""
+    """Return the live tasks of a slot; none for a global service whose node accepts no tasks."""
     if not is_global(service):
         return updatable(tasks, service)
     if not tasks:
@@ -96,10 +99,11 @@ def live_tasks(tasks: list[Task], service: Service, reader: Reader) -> list[Task
 
 
 def progress(service: Service, reader: Reader) -> tuple[int, int]:
-    """Return how many slots have a new task that came up, and how many differed at the start.
+    """Return how many slots have a new task that came up, and how many slots were dirty when the
+    update began.
 
-    Both are 0 without an update. The first is read from the tasks while an update is in progress,
-    because the service is written only when the update begins, counts a failure or ends.
+    Both are 0 without an update. The first number is read from the tasks while an update is in
+    progress, because the service is written only when the update begins, counts a failure or ends.
     """
     status = service.update_status
     if status is None:
@@ -118,7 +122,8 @@ def _lost_its_node(task: Task, reader: Reader) -> bool:
 
 
 def _trial_seconds(service: Service, config: UpdateConfig) -> float:
-    """Return how long the first new process is on trial; 0.0 if the update has no trial."""
+    """Return how long the first new process must run before the update continues; 0.0 if the update
+    has no trial."""
     if config.delay or config.failure_action is FailureAction.CONTINUE or is_rollback(service):
         return 0.0
     assert config.monitor is not None
@@ -126,8 +131,8 @@ def _trial_seconds(service: Service, config: UpdateConfig) -> float:
 
 
 def _is_process(task: Task) -> bool:
-    """Return whether a task that has started is a process or a function, which have no container
-    id of their own."""
+    """Return whether a task that has started is a process or a function. Such a task reports its
+    task id as its container id."""
     return task.container_id == task.id
 
 
@@ -178,7 +183,7 @@ class Rollout:
 
     @property
     def dirty(self) -> int:
-        """The number of slots that the update has not taken yet."""
+        """The number of slots that the update has not started yet."""
         return len(self._dirty) + len(self._unplaced)
 
     def refresh(self, key: Key, reader: Reader) -> None:
@@ -246,10 +251,11 @@ class Rollout:
 
     @property
     def is_paused_for_approval(self) -> bool:
-        """Whether the update takes no more slots until somebody resumes it."""
+        """Whether the update starts no more slots until somebody resumes it."""
         return bool(self._pause_after and self._dirty and len(self._new) >= self._pause_after)
 
     def has_created(self, task: Task) -> bool:
+        """Return whether this update created the task."""
         return (
             task.origin is TaskOrigin.UPDATED
             and task.spec_version == self.service.spec_version
@@ -275,14 +281,14 @@ class Rollout:
             return False
         status = self.service.update_status
         if status is not None and status.resumed_at and reported_at(task) <= status.resumed_at:
-            return False  # the user who resumed the update knew of it
+            return False  # the user who resumed the update knew of this failure
         assert self.settings.monitor is not None
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
 
     def next_slot(self, now: float) -> Key | None:
         """Return the lowest dirty slot; None if there is none, or ``parallelism`` is reached.
 
-        If all slots are unplaced, the first one is taken like a dirty slot, so that the update
+        If all slots are unplaced, the lowest slot is started like a dirty slot, so that the update
         monitors at least one task of the new spec.
         """
         self._delayed.pop_due(now)
@@ -303,12 +309,13 @@ class Rollout:
 
     @property
     def is_waiting_for_tasks(self) -> bool:
-        """Whether the update takes no further slot until a new task has come up."""
+        """Whether the update starts no further slot until a new task has come up."""
         is_full = 0 < self.settings.parallelism <= len(self.busy)
         return is_full or (self.is_paused_for_approval and bool(self.busy))
 
     def is_idle(self, now: float) -> bool:
-        """Return whether only the final monitoring period is left, or the one before a pause."""
+        """Return whether only a monitoring period is left: either the final period, or the period
+        before the update pauses for approval."""
         self._delayed.pop_due(now)
         takes_more = self.dirty and not self.is_paused_for_approval
         return not takes_more and not self.busy and not len(self._delayed)

@@ -1,9 +1,9 @@
 """The slots of one iteration of a replicated job.
 
-A slot is in progress (a task of it may still complete), over (one completed, or the restart policy
-gave up), or free. A job may have too many slots to read them all for each task that ends, so a
-:class:`Run` keeps a count, the slots that became free again, and the lowest number never used. It
-is a cache of the tasks.
+A slot is in progress (a task of it may still complete), over (a task completed, or the restart
+policy gave up), or free. A job may have too many slots to read them all for each task that ends, so
+a :class:`Run` keeps the number of slots in progress, the slots that became free again, and the
+lowest slot number that was never used. A ``Run`` is a cache of the tasks.
 """
 
 from __future__ import annotations

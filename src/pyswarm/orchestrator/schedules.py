@@ -1,9 +1,9 @@
 """Runs jobs on a schedule: decides which runs are due, and whether they start or are missed.
 
 Schedules follow the leader's wall clock, because users mean local time; cluster time may be ahead
-of it. The service records the time up to which its schedule was processed, in the same write as the
-run. So a new leader neither repeats a run nor forgets one, and a clock that is set back repeats
-none.
+of the wall clock. The service records the time up to which its schedule was processed, in the same
+write as the run. So a new leader neither repeats a run nor skips a run, and setting the clock back
+does not repeat a run.
 """
 
 from __future__ import annotations
@@ -28,21 +28,22 @@ from pyswarm.orchestrator.task import has_ended
 from pyswarm.store import Reader, Transaction
 
 CHECKS_PER_STEP_MAX = 10
-"""The maximum number of jobs that are checked in one step. Each costs up to about ten milliseconds
-after a long time without a leader, when many are due at once."""
+"""The maximum number of jobs that are checked in one step. After a long time without a leader, many
+jobs are due at once, and each check can take about ten milliseconds."""
 
 CONCURRENT_RUNS_MAX = {"skip": 1, "allow": 50}
-"""How many runs of a job may be in progress at once, by its ``overlap``: if runs never end, their
-number must not grow forever."""
+"""How many runs of a job may be in progress at once, for each value of its ``overlap`` setting.
+Even ``allow`` has a limit, so that runs that never end cannot accumulate forever."""
 
 SCHEDULES_FORMAT = 2
 """The first format that records the time up to which a schedule was processed. While a manager runs
-an older version, no job runs on a schedule, and requests that set one are refused."""
+an older version, no job runs on a schedule, and requests that set a schedule are refused."""
 
 UPGRADE_CHECK_S = 60.0  # the time between checks of whether all managers are upgraded
 
 CLOCK_SET_BACK_S = 60.0
-"""If the clock goes back by more than this, it was adjusted, and the schedules are read again."""
+"""If the wall clock goes back by more than this many seconds, it is assumed to have been reset, and
+the next run of every schedule is computed again."""
 
 WRONG_CLOCK_S = 86400.0
 """If a schedule was processed up to more than a day ahead, a leader's clock was wrong. The schedule
@@ -90,7 +91,7 @@ class Schedules:
             if job is None or next_at is None:
                 continue
             if next_at <= wall or is_from_wrong_clock(job, wall):
-                due.append(service_id)  # noted again when it is written
+                due.append(service_id)  # `note` queues it again when the service is written
             else:
                 self._due.set(service_id, next_at)
         return due
@@ -139,5 +140,6 @@ def runs_in_progress(reader: Reader, service: Service) -> int:
 
 
 def may_overlap(service: Service) -> bool:
-    """Return whether a run of the job may still be in progress when the next one begins."""
+    """Return whether the job's ``overlap`` setting allows a run to begin while an earlier run is
+    still in progress."""
     return SCHEDULE in service.spec.labels and overlap_of(service.spec) == "allow"

@@ -1,8 +1,9 @@
-"""The rules for tasks that all reconcilers share: how to create one, and when it is outdated.
+"""The rules for tasks that all reconcilers share: how to create a task, and when a task is
+outdated.
 
-A *slot* is one of the places that a service fills: a number from 1 on for a replicated service, a
-node for a global one. A slot has many tasks over time, one after another, and the store keeps the
-last few. Each rule is a pure function of the store, so that all managers decide alike.
+A *slot* is one of the places that a service fills: a number from 1 on for a replicated service, or
+a node for a global service. A slot has many tasks over time, one after another, and the store keeps
+the last few. Each rule is a pure function of the store, so that all managers decide alike.
 """
 
 from __future__ import annotations
@@ -114,7 +115,7 @@ def new_task(
     kept_room: KeptRoom | None = None,
 ) -> Task:
     """Build a NEW task from the service's current spec; the caller writes it. The task starts later
-    if the service waits for others. It inherits the queue position of the tasks that it
+    if the service waits for other services. It inherits the queue position of the tasks that it
     ``succeeds``."""
     if service.after:
         desired = TaskState.READY
@@ -152,7 +153,7 @@ def new_task(
 
 def resources_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
     """Return the resources that a slot keeps reserved for the successor of ``tasks``, which are
-    about to be shut down. A node that is down or drained keeps none."""
+    about to be shut down. A node that is down or drained keeps no reservation."""
     for task in sorted(tasks, key=is_unplaced):
         room = task.kept_room if is_unplaced(task) else room_of(task)
         is_held = task.desired_state <= TaskState.COMPLETE
@@ -173,7 +174,7 @@ def _wanted_endpoint(service: Service) -> Endpoint:
 def attempts_used(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
     """Return the other tasks of this slot that count against ``max_attempts``, newest first.
 
-    A task counts if it ended by itself; one that lost its node does not. The count covers the
+    A task counts if it ended by itself; a task that lost its node does not. The count covers the
     task's own spec version, and starts over with a task that an update or scaling created.
     """
     same_spec = sorted(
@@ -216,10 +217,10 @@ def should_restart(task: Task, slot_tasks: Iterable[Task]) -> bool:
 def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
     """Return the tasks that keep this slot alive; empty if the slot is dead.
 
-    These are the tasks that should run. If there are none, it is the newest task, if that ended and
-    the policy does not restart it (an update still replaces it). Newest means created last, not
-    reported last as in Swarm: an older task that is slow to stop must not kill the slot. During a
-    rollback, an ended task of the abandoned spec does not count.
+    These are the tasks that should run. If there are none, the newest task keeps the slot alive,
+    provided that the restart policy does not restart it (an update still replaces it). Newest means
+    created last, not reported last as in Swarm, because an older task that is slow to stop must not
+    make the slot dead. During a rollback, an ended task of the abandoned spec does not count.
     """
     live = [task for task in slot_tasks if task.desired_state <= TaskState.RUNNING]
     if live or not slot_tasks:
@@ -241,10 +242,10 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
 
 
 def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
-    """Return the id of the task that must stop before a new one starts in the slot; "" if none.
+    """Return the id of the task that must stop before a new task starts in the slot; "" if none.
 
-    Of the tasks that may still run, this is the one in the latest state: it takes longest to stop.
-    Tasks on a node that is down or gone are ignored.
+    Of the tasks that may still run, this is the task in the most advanced state, because it takes
+    longest to stop. Tasks on a node that is down or gone are ignored.
     """
     best: Task | None = None
     for task in slot_tasks:
@@ -275,7 +276,7 @@ class Outdated:
 
     A task is not outdated by a change of the service's labels, replicas or update settings, by a
     new placement that its node still meets, or by new registry credentials once it has its image.
-    Each distinct spec is compared once, since the tasks of a service share theirs.
+    Each distinct spec is compared once, since the tasks of a service share their spec objects.
     """
 
     __slots__ = ("_endpoint", "_known", "service")
@@ -288,7 +289,7 @@ class Outdated:
         self._known: list[tuple[TaskSpec, int]] = [(service.spec.task, self.SAME)]
 
     def __call__(self, task: Task, reader: Reader) -> bool:
-        """Return whether the task should be replaced by one of the current spec."""
+        """Return whether the task should be replaced by a task of the current spec."""
         service = self.service
         if task.spec_version and task.spec_version == service.spec_version:
             return False
@@ -321,7 +322,8 @@ class Outdated:
         if old == new:
             return self.SAME
         if attrs.evolve(old, placement=new.placement) == new:
-            # Other services' tasks must fit this task's own constraints, so those must be current.
+            # The scheduler checks other services' tasks against the constraints on neighbours that
+            # this task carries, so those constraints must be current.
             before, after = old.placement.constraints, new.placement.constraints
             return (
                 self.PLACEMENT if on_neighbours(before) == on_neighbours(after) else self.DIFFERENT

@@ -4,21 +4,21 @@ When a service's spec changes, its tasks become outdated. This reconciler replac
 slot, as the update settings say (see ``rollout``), counts the new tasks that fail, and then
 continues, pauses or rolls back. All state is in the service's ``update_status`` and the tasks.
 
-Stop-first: the new task is READY, and the old ones are shut down in the same turn; the restart
-reconciler starts the new task when the old one has stopped. Start-first: the new task starts at
-once, and the old ones are shut down when it runs. If it fails, they continue, until a later task of
-the new spec runs in the slot. A slot that already has a task of the new spec keeps it and loses the
-others.
+Stop-first: the new task is READY, and the old tasks are shut down in the same turn; the restart
+reconciler starts the new task when the old task has stopped. Start-first: the new task starts at
+once, and the old tasks are shut down when it runs. If the new task fails, the old tasks keep
+running until a later task of the new spec runs in the slot. A slot that already has a task of the
+new spec keeps that task, and its other tasks are shut down.
 
-A gang must stay complete, so its old task is shut down only when the new one has a node or a
+A gang must stay complete, so its old task is shut down only when the new task has a node or a
 reservation. If the new spec fits nowhere, all old tasks keep running.
 
-A paused update stays paused until it is resumed or the service is updated again; slots already
-taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
-a service replaces the one in progress and begins with the slots that are then dirty.
+A paused update stays paused until it is resumed or the service is updated again; slots that it has
+already started are finished. ``approval`` has the rules for updates that pause for approval. A new
+update of a service replaces the update in progress and begins with the slots that are then dirty.
 
-An automatic rollback passes through admission like a manual one. If that refuses the previous spec,
-the update pauses with the reason.
+An automatic rollback passes through admission like a manual rollback. If admission refuses the
+previous spec, the update pauses with the reason.
 """
 
 from __future__ import annotations
@@ -77,14 +77,15 @@ class Updates:
     def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
         self._admit = admit
         self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
-        self._unread: dict[str, None] = {}  # services to read as a whole
+        self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
         self._deadlines: Deadlines[str] = Deadlines()
 
     @classmethod
     def rebuild(cls, view: Reader, now: float, admit: AdmitRollback = admit_unchanged) -> Updates:
-        """Start with every service due, to be read as a whole."""
+        """Create the reconciler with every service other than a job queued, so that all its tasks
+        are read."""
         self = cls(admit)
         for service in view.services():
             if not is_job(service):
@@ -126,7 +127,7 @@ class Updates:
             rollout.service = new
             return
         if change.old is None or (rollout is None and _is_ignored_change(change.old, new)):
-            return  # a new service has only one spec; other tasks were compared before
+            return  # a new service has only one spec, and an ignored change outdates no task
         self._unread[new.id] = self._due[new.id] = None
 
     def _on_task(self, change: Change) -> None:
@@ -144,7 +145,8 @@ class Updates:
             self._touch(task)
 
     def _on_deletion(self, tx: Transaction, deleted: Task) -> None:
-        """Compare the service again if an older task, of another spec, now counts for its slot."""
+        """Compare the service again if an older task, of another spec, now represents the slot of
+        the deleted task."""
         service = tx.service(deleted.service_id)
         if service is None or is_job(service) or service.update_status is not None:
             return
@@ -263,8 +265,9 @@ class Updates:
 
 
 def _represents_slot(reader: Reader, task: Task, service: Service) -> bool:
-    """Return whether a task may represent its slot. An ended task does so if it is not restarted.
-    The ended task of a global service counts again if its node now fits."""
+    """Return whether a task may be the one by which its slot is judged to be outdated. That is true
+    of a task that should run, and of an ended task that is not restarted. It is true of any task of
+    a global service, because an ended task counts again if its node now fits."""
     if is_wanted(task) or is_global(service):
         return True
     return task in live_tasks(reader.tasks_of_slot(service.id, *slot_key(task)), service, reader)
@@ -338,7 +341,8 @@ def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: floa
 
 def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     """Return whether the service obviously needs no update: none is in progress, every task is of
-    the current spec, and no slot has two. For a new leader, nearly all services are in this state.
+    the current spec, and no slot has two live tasks. For a new leader, nearly all services are in
+    this state.
     """
     status = service.update_status
     if status is not None and status.state.is_under_way:
@@ -373,12 +377,13 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             _stop_superseded(tx, tasks, outdated)
             continue
         newest = max(running, key=lambda task: task.created_at)
-        # A task that waited for a node when the update began may have found one that fits since.
+        # A task that waited for a node when the update began may have found a suitable node since
+        # then.
         is_updated = newest.origin is TaskOrigin.UPDATED
         for task in tasks:
             if task.created_at < newest.created_at:
                 is_replaced = is_updated or outdated(task, tx)
-            else:  # a rollback may have kept a task that is older than the one which it replaces
+            else:  # a rollback may have kept a task that is older than the task it replaces
                 is_replaced = task.created_at <= newest.start_after and outdated(task, tx)
             if is_replaced:
                 reason = because("update-old-task", newest.id)
@@ -388,7 +393,8 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
 def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:
     """Finish a start-first replacement whose update was superseded before its new task ran.
 
-    The current update may not reach the slot for long, and may need the old task's room.
+    The current update may not reach the slot for a long time, and may need the old task's
+    resources.
     """
     for new in tasks:
         if new.origin is TaskOrigin.UPDATED and new.state is TaskState.RUNNING:
@@ -412,12 +418,12 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         return
     reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
-    # An unplaced old task serves no traffic, and would compete with the new one for resources.
+    # An unplaced old task serves no traffic, and would compete with the new task for resources.
     replaced = list(filter(is_unplaced, live)) if start_first else live
     waits_for = "" if start_first else predecessor(tasks, tx)
     stops_only_with_room = _stops_only_with_room(tx, service)
     if stops_only_with_room and not start_first:
-        # The slot's member may be one that has not started yet, because an older one is stopping.
+        # The slot's live task may not have started yet, because an older task is still stopping.
         waits_for = predecessor(filter(is_wanted, live), tx) or waits_for
     new = new_task(
         tx,
@@ -445,7 +451,8 @@ def _stops_only_with_room(view: Reader, service: Service) -> bool:
 
 
 def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> None:
-    """Stop the tasks of a gang whose successors, among the slot's live ``tasks``, have room."""
+    """Stop the tasks of a gang whose successors, among the slot's live ``tasks``, have a node or a
+    reservation."""
     for task in tasks:
         old = [other for other in tasks if other.id == task.replaces]
         has_room = bool(task.reserved_on) or task.state > TaskState.PENDING
@@ -459,7 +466,7 @@ def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> 
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
-    """Replace the task of an unplaced slot by one with the new spec."""
+    """Replace the task of an unplaced slot with a task of the new spec."""
     tasks = tx.tasks_of_slot(service.id, *key)
     stopping = predecessor(tasks, tx)
     desired = TaskState.READY if stopping else TaskState.RUNNING
@@ -489,7 +496,7 @@ def _keep_task(
 ) -> None:
     """Keep the slot's task of the new spec and shut down the others.
 
-    With start-first, an older task that runs continues until the kept one runs too.
+    With start-first, an older running task keeps running until the kept task runs too.
     """
     keep = max(up_to_date, key=lambda task: (task.desired_state, task.state))
     others = [task for task in live if task is not keep]
@@ -581,7 +588,7 @@ def _roll_back(
     """Restore the previous spec; return the reason if that is not possible.
 
     There is no rollback to a spec whose secret or config was removed: its tasks could not start,
-    and those that still run would be stopped for nothing.
+    and the tasks that still run would be stopped for nothing.
     """
     assert service.previous_spec is not None
     if missing := missing_file(tx, service.previous_spec.task):

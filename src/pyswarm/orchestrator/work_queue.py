@@ -1,12 +1,14 @@
 """Decides which object a controller works on next.
 
 An object is in the queue at most once, however often it has changed, and is never given to two
-workers. One that changes during its call is queued again when the call is done.
+workers. An object that changes during its *call* (a run of the controller's function for that
+object) is queued again when the call is done.
 
 After a call has failed, a change to something *related*, which the object owns or watches, shortens
 the back-off. The failing call may itself have caused that change, though. So each source of changes
 has a back-off of its own, which grows whenever that source causes an early call. A source that
-changes after every call soon waits as long as the object does, and one that was quiet acts at once.
+changes after every call soon waits as long as the object does, whereas a source that has been quiet
+triggers a call at once.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from pyswarm.orchestrator.deadlines import Deadlines
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 300.0
 """The delay after an object's first failure, and the limit up to which it doubles with each further
-one."""
+failure."""
 
 
 @attrs.define
@@ -30,7 +32,7 @@ class _Failures:
     count: int = 0
     last_at: float = 0.0
     retries: dict[str, int] = attrs.Factory(dict)
-    """For each source, the number of recent calls that its changes have followed."""
+    """For each source, the number of recent calls after which that source changed."""
     sources: dict[str, None] = attrs.Factory(dict)
     """The sources that have changed since the last call began."""
 
@@ -41,7 +43,8 @@ class _Failures:
     def note_retry(self, now: float) -> None:
         """Count a call that begins now."""
         counted = {source: self.retries.get(source, 0) + 1 for source in self.sources}
-        # Only a source that stayed quiet for a whole back-off is known not to follow the calls.
+        # Only a source that stayed quiet for a whole back-off is known not to be triggered by the
+        # calls.
         is_early = now < self._after(self.count - 1)
         self.retries = {**self.retries, **counted} if is_early else counted
 
@@ -63,7 +66,8 @@ class WorkQueue:
         return len(self._ready)
 
     def oldest_age(self, now: float) -> float:
-        """Return for how long the first object has been waiting for a worker; 0 without one."""
+        """Return for how long the first object has been waiting for a worker; 0 if no object is
+        waiting."""
         return now - next(iter(self._ready.values()), now)
 
     def changed(self, id: str, now: float) -> None:
@@ -111,7 +115,7 @@ class WorkQueue:
             self._add(id, now)
 
     def succeeded(self, id: str, now: float, again_at: float | None = None) -> None:
-        """End a call. The object gets another one at ``again_at`` at the latest."""
+        """End a call. The object gets another call at ``again_at`` at the latest."""
         self._failures.pop(id, None)
         if (sources := self._busy.pop(id, None)) is None:
             return
