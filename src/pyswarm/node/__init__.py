@@ -2,8 +2,9 @@
 clocks or sockets.
 
 Read ``machine`` (the wiring), then ``manager`` (a member of the Raft group), ``leadership`` (the
-leader's own state), ``turn`` (how the leader decides) and ``control`` (what each request does).
-``inputs``, ``effects``, ``messages`` and ``config`` are the values that go in and out.
+state that only the leader has), ``turn`` (how the leader decides) and ``control`` (what each
+request does). ``inputs``, ``effects``, ``messages`` and ``config`` are the machine's input and
+output values.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Admission: the application's functions that validate or change service specs.
 
-They run inside the turn, in the handlers that every entry point shares. A function therefore sees
-all earlier requests, even those of the same turn, and two callers cannot both use up the remainder
-of a quota. A function that fails refuses its request and affects nothing else.
+The functions run inside the turn, in the handlers that every entry point shares. A function
+therefore sees all earlier requests, even requests of the same turn, and two callers cannot both use
+up the remainder of a quota. A function that fails causes its request to be refused, and affects
+nothing else.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in th
 
 @exported_by("pyswarm")
 class SwarmView:
-    """A read-only view of the swarm, with all requests before this one applied."""
+    """A read-only view of the swarm, with all earlier requests applied."""
 
     __slots__ = ("_reader",)
 
@@ -35,7 +36,7 @@ class SwarmView:
         self._reader = reader
 
     def services(self) -> list[Service]:
-        """Return all services. One that is being updated still has its old spec."""
+        """Return all services. A service that this request updates still has its old spec."""
         return list(self._reader.services())
 
     def service(self, name: str) -> Service | None:
@@ -44,7 +45,7 @@ class SwarmView:
         return found
 
     def tasks(self, service: Service) -> list[Task]:
-        """Return the tasks of a service, including those that have ended."""
+        """Return the tasks of a service, including tasks that have ended."""
         return self._reader.tasks_of_service(service.id)
 
     def nodes(self) -> list[Node]:
@@ -68,13 +69,14 @@ class AdmissionRequest:
     view: SwarmView = attrs.field(repr=False)
     """The swarm, with all earlier requests applied."""
     is_rollback: bool = False
-    """Whether the spec is the service's previous one, in a manual or automatic rollback."""
+    """Whether the spec is the service's previous spec, in a manual or automatic rollback."""
     is_dry_run: bool = False
-    """Whether this is a what-if or a stack diff, which stores nothing."""
+    """Whether this is a what-if query or a stack diff, which stores nothing."""
 
 
 AdmissionFunction: TypeAlias = Callable[[ServiceSpec, AdmissionRequest], ServiceSpec | None]
-"""Returns the spec to store (None: unchanged), or raises a ``SwarmError`` to refuse it."""
+"""Returns the spec to store (or None to store it unchanged), or raises a ``SwarmError`` to refuse
+it."""
 
 
 def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFunction, ...]:

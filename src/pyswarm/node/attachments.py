@@ -25,7 +25,7 @@ ALIAS = re.compile(r"[^\s#]{1,253}")  # aliases become words of hosts files
 
 
 def set_attachments(tx: Transaction, request: SetAttachments, context: Context) -> None:
-    """Create, update and delete the container's tasks, so that it has one on each network."""
+    """Create, update and delete the container's tasks, so that it has one task on each network."""
     node: Node = tx.need("node", request.node_id)
     runtime = request.spec.attachment
     if runtime is None or not runtime.container_id:

@@ -18,7 +18,7 @@ from pyswarm.store import Reader
 
 PAYLOADS_BYTES_MAX = ENTRY_BYTES_MAX // 2
 """The maximum payload size of one request. The whole request becomes one log entry; the other half
-of it is for the specs, their tasks, and other requests in the same turn."""
+of the entry is reserved for the specs, their tasks, and other requests in the same turn."""
 
 
 PAYLOADS = Limit(
@@ -41,7 +41,8 @@ def check_size(payloads: int) -> None:
 
 
 def check_expected(view: Reader, expected: tuple[tuple[str, str, int], ...]) -> None:
-    """Raise ``OutOfSequence`` unless each (kind, id, version) is current, or ``NotFound``."""
+    """Check that each (kind, id, version) is the object's current version. Raises ``OutOfSequence``
+    if it is not, and ``NotFound`` if the object is gone."""
     for kind, id, version in expected:
         if (current := view.need(kind, id)).version != version:
             raise OutOfSequence(

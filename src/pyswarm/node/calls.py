@@ -1,5 +1,5 @@
-"""Tracks the requests that a node has forwarded to the leader, and defines the local calls that are
-not requests."""
+"""Tracks the requests that a node has forwarded to the leader, and defines the local calls other
+than requests (``Barrier``, ``Leave`` and ``HandOver``)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from pyswarm.node.outbox import Outbox
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
 
-SERVED_MAX = 4096  # forwarded requests that are remembered, to recognize a duplicated message
+SERVED_MAX = 4096  # how many forwarded requests are remembered, to recognize duplicates
 
 
 @attrs.frozen
@@ -38,7 +38,7 @@ class Leave:
 
 @attrs.frozen
 class HandOver:
-    """Transfer leadership, if this node leads, because its event loop runs late."""
+    """Transfer leadership, if this node leads, because its event loop is lagging."""
 
 
 @attrs.define
@@ -104,7 +104,7 @@ class RequestForwarder:
     def is_duplicate(self, node_id: str, number: int) -> bool:
         """Record another node's request, and return whether the network has delivered it before. A
         duplicate must be ignored, since its rejection could overtake the answer to the original,
-        which may be applied."""
+        which may have been applied."""
         if (node_id, number) in self._served:
             return True
         self._served[node_id, number] = None
@@ -119,7 +119,7 @@ class RequestForwarder:
         )
 
     def on_reply(self, node_id: str, number: int, value: Any, error: SwarmError | None) -> None:
-        """Handle an answer from ``node_id``. A second answer, or one from the wrong node, is
+        """Handle an answer from ``node_id``. A second answer, or an answer from the wrong node, is
         ignored."""
         call = self.forwarded.get(number)
         if call is not None and call.node_id == node_id:

@@ -1,6 +1,7 @@
-"""The rules for a node's certificate: its role, and when the node needs a new one early.
+"""The rules for a node's certificate: its role, and when the node needs a new certificate before
+expiry.
 
-Signers and renewers use them, in the runtime and in the simulator alike.
+Certificate signers and renewers use these rules, both in the runtime and in the simulator.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from pyswarm.orchestrator.certificates import ROTATE
 
 def role_for(node: Node) -> Role:
     """Return the role for a certificate of this node. Peers must accept a new manager's messages
-    before it is a Raft member, and a former manager's until it has left the Raft group."""
+    before it is a Raft member, and a former manager's messages until it has left the Raft group."""
     is_manager = node.should_be_manager or node.role is Role.MANAGER
     return Role.MANAGER if is_manager else Role.WORKER
 
@@ -36,8 +37,8 @@ def needs_new_certificate(node: Node, role: Role, *, is_outdated: bool) -> bool:
 def rejection_reason(
     machine: NodeMachine, role: Role, given: tuple[bytes, bytes], trusted: tuple[bytes, bytes]
 ) -> str | None:
-    """Return the reason why the node must not use a new certificate of this ``role``, or None if it
-    may. If there is a reason, the node requests another certificate.
+    """Return the reason why the node must not use a new certificate of this ``role``, or None if
+    the node may use it. If there is a reason, the node requests another certificate.
 
     ``given`` are the swarm's current and next root when the certificate was issued, and ``trusted``
     are the roots that the node trusts. A certificate is rejected in two cases:
@@ -45,9 +46,9 @@ def rejection_reason(
     - It is a worker certificate, and the node has become a Raft member since it asked. The group
       would count on the node's vote, but no member would accept its messages, and without a leader
       it could get no other certificate.
-    - It was issued under roots that differ from those that the node trusts. A rotation stops
+    - It was issued under roots that differ from the roots that the node trusts. A rotation stops
       waiting for a node once it has a certificate from the next root, so the node must trust that
-      root before the old one is gone.
+      root before the old root is dropped.
     """
     if role is not Role.MANAGER and machine.manager is not None:
         return "the node became a Raft member while a worker certificate was issued to it"

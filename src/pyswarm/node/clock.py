@@ -1,8 +1,8 @@
 """Cluster time: the leader's clock, which never goes backwards.
 
-A new leader starts it at the timestamp of the last entry or at the wall clock, whichever is later.
-From there it advances with the local monotonic clock. So a deadline never passes twice, even if a
-wall clock is set back or a new leader's clock is behind.
+A new leader starts its cluster time at the timestamp of the last entry or at the wall clock,
+whichever is later. From there it advances with the local monotonic clock. So a deadline never
+passes twice, even if a wall clock is set back or a new leader's clock is behind.
 
 Schedules follow the wall clock, which may be behind cluster time, or be adjusted during a leader's
 term.
@@ -17,7 +17,7 @@ from pyswarm.store import Change
 
 
 def earlier(one: float | None, other: float) -> float:
-    """Return the earlier of two deadlines, of which the first may be missing."""
+    """Return the earlier of two deadlines, of which the first may be None."""
     return other if one is None or other < one else one
 
 
@@ -69,7 +69,8 @@ class Timings:
     """The time from each write call on this manager until the request is applied."""
     reads: Durations = attrs.field(factory=_long_durations)
     """The time of each read that had to wait until this manager knew the latest state. Other reads
-    take a few microseconds, and measuring them would slow them down by about 14%."""
+    are not measured, because they take only a few microseconds, and measuring them would slow them
+    down by about 14%."""
 
     def record_task_start(self, change: Change) -> None:
         """Count a task that the leader has just seen running."""

@@ -45,7 +45,7 @@ class NodeConfig:
     """The configuration of one node.
 
     ``bootstrap`` is the Swarm object of a new swarm, given only to its first node. ``managers`` are
-    the last known ones, and ``saved_tasks`` the tasks that the agent had saved.
+    the last known managers, and ``saved_tasks`` are the tasks that the agent had saved.
     """
 
     identity: Identity
@@ -60,7 +60,7 @@ class NodeConfig:
     saved_tasks: Mapping[str, SavedTask] = attrs.field(factory=dict, repr=False)
     tick_s: float = TICK_S
     raft: RaftConfig | None = None
-    """Timings to use; its id is replaced by the member's own."""
+    """The Raft timings to use. The ``id`` field is replaced by the id of this member."""
     make_scheduler: MakeScheduler = Scheduler
     """Creates the scheduler that places tasks while this node leads, and that explains
     placements."""

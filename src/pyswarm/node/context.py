@@ -23,11 +23,12 @@ class Context:
     leases: Leases
     deferred_port_checks: dict[str, None] | None = None
     """The names of services whose ports are checked at the end of a request with several steps,
-    because two services may swap ports. If it is None, ports are checked at once."""
+    because two services may swap ports. If this field is None, ports are checked at once."""
     wall: Callable[[float], float] = float
     """Converts cluster time to wall-clock time. By default, the two are the same."""
     scope: RequestScope | None = None
-    """The scope of the request, if it came through a lease."""
+    """The scope of the request, if it was made under the lease of a lock, as the requests of
+    controllers are."""
     admission: Admission = Admission()
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
@@ -40,7 +41,8 @@ class Context:
 
     @classmethod
     def for_reconcilers(cls, reconcilers: Iterable[object], rng: Rng) -> Context:
-        """Return a context that shares the leases of the allocator among ``reconcilers``."""
+        """Return a context that shares its leases with the allocator, which is one of
+        ``reconcilers``."""
         allocator = next(
             reconciler for reconciler in reconcilers if isinstance(reconciler, Allocator)
         )

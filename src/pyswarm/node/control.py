@@ -1,8 +1,9 @@
 """The dispatch table that maps each request class to its handler function.
 
 Every command (Python, another manager, the Docker API, a stack file) becomes one of these request
-values, so validation and errors are the same for all. Each function runs in a savepoint of a turn:
-it either raises a typed error and writes nothing, or writes the object and returns it.
+values, so validation and errors are the same for every entry point. Each function runs in a
+savepoint of a turn: it either raises a typed error and writes nothing, or writes the object and
+returns it.
 """
 
 from __future__ import annotations
@@ -54,9 +55,9 @@ def run_batch(tx: Transaction, request: requests.Together, context: Context) -> 
 def run_batch_in_slices(
     tx: Transaction, request: requests.Together, context: Context
 ) -> Generator[None, None, Lock | None]:
-    """Run the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE`. The
-    first error ends the whole request; its ``details`` have the ``kind`` and ``name`` of the step's
-    object."""
+    """Run the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE` steps.
+    The first error ends the whole request; the error's ``details`` have the ``kind`` and ``name``
+    of the step's object."""
     check_size(payload_size(request))
     check_expected(tx, request.expect)
     lock = None
@@ -90,7 +91,8 @@ def run_batch_in_slices(
         service.spec.labels.get(NAMESPACE, "") for service in removed if service
     ):
         delete_unused_undo_plan(tx, stack, context.rng)
-    if request.stack and (tx.mark() > mark or not request.steps):  # admission may undo all steps
+    # Admission may reduce all steps to no change.
+    if request.stack and (tx.mark() > mark or not request.steps):
         mark = tx.mark()
         save_undo_plan(tx, request.stack, request.back, context.rng)
         _adopt(tx, mark, context)
@@ -140,8 +142,8 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.SetAttachments: attachments.set_attachments,
     requests.Together: run_batch,
 }
-"""The function for each request class. The leader's own dispatcher sends ``RegisterNode``,
-``SetNodeStates`` and ``RecordStatuses``."""
+"""The function for each request class. ``RegisterNode``, ``SetNodeStates`` and ``RecordStatuses``
+come from the leader's dispatcher rather than from users."""
 
 
 def run(tx: Transaction, body: Any, context: Context) -> Any:
@@ -172,7 +174,8 @@ def check_request(request: Request) -> None:
     if isinstance(body, requests.Together):
         STEPS.check(len(body.steps))
         check_size(payload_size(body))
-    # The id and the caller come from the runtime, and are short.
+    # The request's id and caller are not measured, because the runtime sets them and they are
+    # short.
     size = size_of(body if request.scope is None else request)
     if size > REQUEST_BYTES.maximum:
         if (spec := getattr(body, "spec", None)) is not None:

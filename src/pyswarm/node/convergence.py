@@ -1,10 +1,10 @@
 """Decides whether a service has converged, can still converge, or cannot.
 
-*Converged*: every slot has a running task of the current spec; a job has its completions.
+*Converged*: every slot has a running task of the current spec; or a job has all its completions.
 *Failed*: an update was paused or rolled back, or the restart policy does not replace tasks that
 ended. *Blocked*: nothing will happen until somebody changes something, because tasks find no node
 or address, an update waits for approval or for a paused node, or the service starts after another
-one that cannot start. In every other case the service is still making progress.
+service that cannot start. In every other case the service is still making progress.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ FAILURES_MAX = 3
 a slot's history keeps five tasks."""
 
 MONITOR_S = 5.0
-"""How long new tasks are monitored if their service sets no period; the docker CLI's value."""
+"""How long new tasks are monitored if their service sets no period; this is the docker CLI's
+default."""
 
 START_FIRST_HINT = (
     "a start-first update needs room beside the old tasks: add capacity, or use stop-first"
@@ -70,8 +71,9 @@ START_FIRST_HINT = (
 class ConvergenceWatcher:
     """Watches one service. Call :meth:`check` after each commit until it returns the outcome.
 
-    With ``monitored``, an update's last monitor period must be over, and a service whose tasks keep
-    failing is ``Failed``. The caller then waits for :func:`monitor_time_left`, which needs a clock.
+    With ``monitored``, the outcome is reported only when an update's last monitor period is over,
+    and a service whose tasks keep failing is ``Failed``. The watcher has no clock, so after it
+    reports ``Converged`` the caller must wait for the time that :func:`monitor_time_left` returns.
     """
 
     def __init__(
@@ -84,7 +86,7 @@ class ConvergenceWatcher:
         self._newest_spec_version = seen.spec_version
         self._progress = Progress(0, 0)
         self._progress_source: tuple[Reader, Service] | None = None
-        """The state of the last check, while its progress has not been computed yet."""
+        """The view and the service of the last check, until ``progress`` is computed from them."""
 
     @property
     def progress(self) -> Progress:
@@ -240,7 +242,7 @@ class _StuckSlots:
         self._service = service
         self._outdated = Outdated(service)
         self.unplaced: list[Task] = []
-        self.ended: list[Task] = []  # the restart policy does not replace these
+        self.ended: list[Task] = []  # the restart policy does not replace these tasks
         self.paused: list[str] = []  # one reason for each paused node that an update must skip
         self.queued = 0  # slots that the update has not reached
 
@@ -281,8 +283,9 @@ def repeated_failure(
 ) -> Failed | None:
     """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
 
-    A swarm replaces such tasks forever. ``only_rejected`` ignores programs that ran and failed,
-    since they may be waiting for a database. Slots that run now count only with ``even_running``.
+    Without this limit a wait would never end, because a swarm replaces failed tasks forever.
+    ``only_rejected`` ignores programs that ran and failed, since they may be waiting for a
+    database. Slots that currently have a running task count only with ``even_running``.
     """
     states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
     for tasks in _by_slot(view.tasks_of_service(service.id)).values():
@@ -354,7 +357,7 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
 
 
 def _is_live(task: Task) -> bool:
-    """Return whether the task should run; for a job, until it completes."""
+    """Return whether the task should run (in a job, run to completion)."""
     return task.desired_state <= TaskState.COMPLETE
 
 
@@ -373,8 +376,8 @@ def _is_seen_running(view: Reader, task: Task) -> bool:
 
 
 def _node_slots(view: Reader, service: Service) -> list[Key]:
-    """Return the slots of a global service or job. A paused node gets no new task, so it only has
-    a slot while it keeps one."""
+    """Return the slots of a global service or job. A paused node gets no new task, so it only has a
+    slot while it keeps an existing task."""
     keys = []
     for node in view.nodes():
         tasks = view.tasks_of_slot(service.id, 0, node.id)
@@ -385,7 +388,8 @@ def _node_slots(view: Reader, service: Service) -> list[Key]:
 
 
 def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> bool:
-    """Return whether a start-first update waits with a new task beside an old one."""
+    """Return whether a start-first update is waiting because a new task finds no node while its old
+    task still runs."""
     return (
         is_updating(service)
         and settings(service).order is UpdateOrder.START_FIRST
@@ -418,7 +422,7 @@ def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
     """Return why the unfinished slots wait, each reason once."""
     reasons: dict[str, None] = {}
     for tasks in filter(None, slots):
-        # A new task has no error yet, but the one before it may.
+        # A new task has no error yet, but its predecessor may have one.
         failed = [task for task in tasks if task.err]
         last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
         reasons[_error_message(last) or f"{last.name} is {last.state}"] = None

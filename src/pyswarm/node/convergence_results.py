@@ -1,4 +1,5 @@
-"""The results of waiting for a service. Clients load these without the code that decides them."""
+"""The results of waiting for a service. They are in a separate module so that clients can import
+them without the code that computes them."""
 
 from __future__ import annotations
 
@@ -30,11 +31,11 @@ class Failed(Variant):
     service: Service
     """The service at that moment."""
     reason: str
-    """Why it cannot converge."""
+    """Why the service cannot converge."""
     tasks: tuple[Task, ...] = ()
     """The tasks that failed."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
-    """The last output of the first of ``tasks``, if its node can be asked."""
+    """The last output of the first of ``tasks``, if its node can be reached."""
 
 
 @exported_by("pyswarm")
@@ -45,7 +46,7 @@ class Blocked(Variant):
     service: Service
     """The service at that moment."""
     reason: str
-    """What it waits for."""
+    """What the service waits for."""
     tasks: tuple[Task, ...]
     """The tasks that find no node or address. It is empty if the service waits for something else,
     such as the approval of an update."""
@@ -67,7 +68,7 @@ class Progress(Serializable):
     done: int
     """The number of slots that have converged."""
     waiting: tuple[str, ...] = ()
-    """Why the others have not."""
+    """The reasons why the remaining slots have not converged."""
 
     def __str__(self) -> str:
         suffix = f": {'; '.join(self.waiting)}" if self.waiting else ""

@@ -1,6 +1,6 @@
 """The effects of a node's machine: the I/O that it asks for.
 
-They go to another node (``SendTo``), the disk (``PersistLog``, ``SaveSnapshot``, ``SaveBlob``,
+Effects go to another node (``SendTo``), the disk (``PersistLog``, ``SaveSnapshot``, ``SaveBlob``,
 ``DropLog``, ``WrapKeys``), the executor (the agent's ``Perform``), the caller (``Reply``), watchers
 (``Published``) and the log (``Observed``). All but ``Reply`` may be repeated; only ``Reply`` may be
 lost.
@@ -29,11 +29,11 @@ class SendTo(Effect):
 
 @frozen
 class PersistLog(Effect):
-    """Write the batch of ``ready`` to the log, then answer ``Persisted``. Batches are written in
-    the order of their effects.
+    """Write the batch ``ready`` to the log, then respond with the input ``Persisted``. Batches are
+    written in the order of their effects.
 
     ``seat`` is the Raft member id that the log belongs to: a node may leave the group and rejoin
-    under a new id before the disk has answered for the old one.
+    under a new id before a write for the old id has completed.
     """
 
     ready: Ready
@@ -42,9 +42,10 @@ class PersistLog(Effect):
 
 @frozen
 class SaveSnapshot(Effect):
-    """Write ``snapshot`` in advance, between the log's writes; then answer ``SnapshotSaved``. It
-    takes effect with the ``PersistLog`` that refers to it. ``seat`` is the Raft member id, as in
-    ``PersistLog``, and ``keep_old`` is the number of earlier snapshots to keep."""
+    """Write ``snapshot`` in advance, between the log's writes; then respond with the input
+    ``SnapshotSaved``. The snapshot takes effect with the ``PersistLog`` that refers to it. ``seat``
+    is the Raft member id, as in ``PersistLog``, and ``keep_old`` is the number of earlier snapshots
+    to keep."""
 
     snapshot: Snapshot
     seat: int
@@ -53,10 +54,12 @@ class SaveSnapshot(Effect):
 
 @frozen
 class WrapKeys(Effect):
-    """Wrap the keys of this node's disk with ``unlock_key``, then answer ``KeysWrapped``.
+    """Wrap the keys of this node's disk with ``unlock_key``, then respond with the input
+    ``KeysWrapped``.
 
-    ``version`` is that of the swarm object which holds the key. With an empty key, the keys are
-    stored unencrypted. Version 0 means that the node is not a manager, which has the same effect.
+    ``version`` is the version of the swarm object that holds the key. With an empty key, the keys
+    are stored unencrypted. Version 0 means that the node is not a manager, which has the same
+    effect.
     """
 
     unlock_key: bytes = attrs.field(repr=False)
@@ -65,7 +68,7 @@ class WrapKeys(Effect):
 
 @frozen
 class SaveBlob(Effect):
-    """Store ``data`` under ``name`` in the node's own state; None deletes it."""
+    """Store ``data`` under ``name`` in the node's own state; None deletes the stored data."""
 
     name: str
     data: bytes | None = attrs.field(repr=False)
@@ -87,8 +90,8 @@ class Reply(Effect):
 
 @frozen
 class Published(Effect):
-    """Notify watchers that ``commit`` is installed on this member. It is None after a snapshot
-    replaced the whole store (``restored``)."""
+    """Notify watchers that ``commit`` is installed on this member. ``commit`` is None after a
+    snapshot replaced the whole store (``restored``)."""
 
     commit: Commit | None
     restored: bool = False

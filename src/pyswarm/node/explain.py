@@ -1,4 +1,4 @@
-"""Explanations of why a task was placed on its node, or on none, computed from the committed store.
+"""Explains, from the committed store, why a task was placed on its node or could not be placed.
 
 Each query gets a new scheduler, built from the store alone. So any manager can answer, and all
 managers with the same strategy and filters give the same answer at the same version.
@@ -24,15 +24,15 @@ from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Reader
 
-EXPLAINED_MAX = 100  # the maximum number of explained tasks of a service; the others are alike
+EXPLAINED_MAX = 100  # the maximum number of tasks that are explained for one service
 
 
 def explain_task(
     view: Reader, task: Task, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
 ) -> Explanation:
     """Explain one task. For a pending task, the result has Swarm's message and what each node
-    lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (0 counts
-    all known failures)."""
+    lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (if ``now``
+    is 0, all recorded task failures count against their nodes)."""
     if _is_new(task):
         return _missing_address(Allocator.rebuild(view, 0.0), view, task)
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
@@ -68,7 +68,7 @@ def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanat
 def explain_service(
     view: Reader, service: Service, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
 ) -> tuple[Explanation, ...]:
-    """Explain each task that should run for a service; waiting ones come first."""
+    """Explain each task that should run for a service; unplaced tasks come first."""
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
     all_tasks = view.tasks_of_service(service.id)
     failures = last_failures(all_tasks)

@@ -87,7 +87,7 @@ def update_resource(tx: Transaction, request: UpdateResource, context: Context) 
 
 
 def remove_resource(tx: Transaction, request: RemoveResource, context: Context) -> None:
-    """Delete a resource; nothing else depends on it."""
+    """Delete a resource. No check is needed, since no object refers to a resource."""
     if not request.id:
         raise InvalidArgument("resource ID must be provided")
     resource: Resource = tx.need("resource", request.id)

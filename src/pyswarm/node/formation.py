@@ -1,7 +1,7 @@
 """Decides whether a replica without state founds a swarm, joins one, or waits.
 
 A replica surveys its peers repeatedly, and passes each :class:`Survey` to a :class:`Formation`. It
-joins as soon as a manager answers. It founds a swarm only if all of these hold:
+joins as soon as a manager answers. It founds a swarm only if all of these conditions are met:
 
 1. **Every peer answers that it has no state.** A majority is not enough, because the missing peer
    may be the last member of a swarm whose other members lost their disks.
@@ -36,7 +36,7 @@ from pyswarm.node.voters import REPLICAS_FORMAT
 
 FORGET_AFTER_S = 10.0
 """How long an address is still surveyed after it has left DNS. Name servers may disagree for a
-while, and the one that omits a replica may be the one that is out of date."""
+while, and the server that omits a replica may be out of date."""
 
 
 @attrs.frozen
@@ -98,7 +98,8 @@ class Wait:
 
 
 class Formation:
-    """One run of a replica that has no state. ``expect`` replicas are needed to found a swarm."""
+    """The formation protocol of a replica that has no state, for as long as it keeps one run id.
+    ``expect`` replicas are needed to found a swarm."""
 
     def __init__(self, own: PeerState, expect: int) -> None:
         self.own: PeerState = own
@@ -117,8 +118,9 @@ class Formation:
         self.own = attrs.evolve(self.own, peers=tuple(sorted(self._listed_at)))
 
     def step(self, survey: Survey, *, is_first: bool | None = None) -> FoundSwarm | Join | Wait:
-        """Decide on a survey of ``own.peers`` that began after the previous one had ended. If
-        listed peers start one by one, ``is_first`` says whether this replica is the first entry.
+        """Decide on a survey of ``own.peers`` that began after the previous survey had ended. If
+        listed peers start one by one, ``is_first`` says whether this replica is the first entry of
+        the list.
 
         Raises ``DuplicateIdentity``, ``ForeignPeer`` and ``WrongSecret``.
         """
@@ -219,7 +221,7 @@ def peers_found(own: PeerState, survey: Survey) -> PeersFound:
 
 
 def check_unique(own: PeerState, survey: Survey) -> None:
-    """Raise ``DuplicateIdentity`` if another running replica claims this one's identity."""
+    """Raise ``DuplicateIdentity`` if another running replica claims this replica's identity."""
     for addr, other in states_of(survey).items():
         for what, ours, theirs, hint in (
             ("node id", own.node_id, other.node_id, "give the copy a new state directory"),
@@ -237,8 +239,9 @@ def check_unique(own: PeerState, survey: Survey) -> None:
 def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     """Check the survey of a replica that has state; return an error about peers of another swarm.
 
-    The error is raised if they are half of the peers or more, so that one stray replica cannot stop
-    the others. Also raises ``DuplicateIdentity``.
+    The error is raised instead of returned if half of the peers or more belong to another swarm. A
+    single stray replica therefore cannot stop the other replicas. Also raises
+    ``DuplicateIdentity``.
     """
     check_unique(own, survey)
     states = states_of(survey).items()
@@ -256,7 +259,8 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
 
 
 def unanswered_peers_error(survey: Survey) -> SwarmError | None:
-    """Return an error that names the peers which reported no state, or None if all did."""
+    """Return an error that names the peers which reported no state, or None if all peers reported
+    their state."""
     if addrs := list(_unanswered_peers(survey, "wrong-secret")):
         return WrongSecret(
             f"these peers have a different secret: {', '.join(addrs)}",
@@ -280,8 +284,8 @@ def unanswered_peers_error(survey: Survey) -> SwarmError | None:
 
 
 def _check_accepted(survey: Survey) -> None:
-    """Raise an error if this replica, which no peer accepts, is the misconfigured one. That is the
-    case if a swarm member or at least half of the peers reject it."""
+    """Raise an error if this replica, which no peer accepts, is probably misconfigured itself. That
+    is assumed if a swarm member or at least half of the peers reject it."""
     rejections = _unanswered_peers(survey, "wrong-secret") | _unanswered_peers(
         survey, "not-forming"
     )

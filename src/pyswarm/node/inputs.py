@@ -16,8 +16,8 @@ from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Barrier
 
 CALL_BATCH_MAX = 64
-"""The maximum number of calls that the machine gets as one input. More would keep other tasks of
-the loop waiting."""
+"""The maximum number of calls that the machine gets as one input. A larger batch would keep other
+tasks of the loop waiting."""
 
 
 @frozen
@@ -30,7 +30,7 @@ class Wake:
 @frozen
 class FromPeer:
     """A ``message`` from another node. ``identity`` comes from the sender's certificate, and is
-    None if it has none."""
+    None if the sender has no certificate."""
 
     identity: Identity | None
     addr: str
@@ -111,7 +111,7 @@ class SessionBroken:
 @frozen
 class PeersFound:
     """A survey has found these managers of the node's swarm, perhaps at new addresses.
-    ``leader_addr`` is that of the one that claims to lead, if any."""
+    ``leader_addr`` is the address of the manager that claims to be the leader, if any."""
 
     managers: tuple[ManagerAddress, ...]
     leader_addr: str = ""

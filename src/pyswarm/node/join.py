@@ -44,7 +44,7 @@ class RemovalDetector:
         self._unknown_since = None
 
     def on_refused(self, refusal: SessionRefused, session_id: str, now: float) -> bool:
-        """Record a refused session, and return whether the node must stop. ``session_id`` is that
+        """Record a refused session, and return whether the node must stop. ``session_id`` is the id
         of the open session, if any."""
         if refusal.code not in ("not_found", REMOVED_CODE):
             return False

@@ -80,12 +80,12 @@ from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 
 QUEUE_MAX = 10_000
-"""The maximum number of requests that wait for a turn. Further ones are rejected with
+"""The maximum number of requests that wait for a turn. Further requests are rejected with
 ``Unavailable``, to bound memory."""
 
 OBJECTS_PER_STEP = 2_000
-"""The number of objects read in one step of rebuilding the reconcilers. Most take 1 to 3 µs, and
-one with leases takes 30 µs."""
+"""The number of objects read in one step of rebuilding the reconcilers. Most objects take 1 to 3
+µs, and an object with leases takes 30 µs."""
 
 UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 """The number of nodes that a new leader sets to *unknown* in one turn."""
@@ -204,8 +204,8 @@ class Leadership:
             self._share_leases()
 
     def _share_leases(self) -> None:
-        """Let requests use the current allocator's leases, or separate ones if the allocator is set
-        aside."""
+        """Let requests use the current allocator's leases, or separate leases if the allocator is
+        set aside."""
         allocator = next(
             (reconciler for reconciler in self.reconcilers if isinstance(reconciler, Allocator)),
             None,
@@ -346,7 +346,8 @@ class Leadership:
                 Work(partial(expire_lock, id=id, renewals=renewals), _ignore_outcome)
             )
         if self._supervisor.unbuilt:
-            if not self._built_in_this_step:  # that step has also read the store for the dispatcher
+            # That step already spent time on building the dispatcher.
+            if not self._built_in_this_step:
                 self._rebuild_reconcilers(now)
             self._built_in_this_step = False
             return
@@ -372,8 +373,9 @@ class Leadership:
                 self._out.send(outgoing.node_id, outgoing.addr, outgoing.message)
 
     def _advance_turn(self, now: float) -> bool:
-        """Decide the next turn, or the next slice of a large one; propose it once it is decided.
-        Return True if there was nothing to propose, so that another turn may follow at once."""
+        """Decide the next turn, or the next slice of a large turn; propose the turn once it is
+        decided. Return True if there was nothing to propose, so that another turn may follow at
+        once."""
         deciding = self._deciding
         if deciding is None:
             cluster_now = self.clock.at(now)
@@ -528,7 +530,8 @@ class Leadership:
     # -- membership -------------------------------------------------------------------------
 
     def _propose_membership(self) -> bool:
-        """Propose the next membership change, if one is needed. Return whether one was proposed."""
+        """Propose the next membership change, if there is any. Return whether a change was
+        proposed."""
         configuration = self._replica.configuration
         if self.members is None or self.members.is_reconciled(configuration):
             return False
@@ -651,7 +654,7 @@ class Leadership:
 def _run_in_scope(
     run: Callable[..., Any], scope: RequestScope, tx: Transaction, body: Any, context: Context
 ) -> Any:
-    """Run a request that came through a lease, if its locks are still held."""
+    """Run a request that was made under a lease, provided that the caller still holds its locks."""
     check_fences(tx, scope)
     return run(tx, body, attrs.evolve(context, scope=scope))
 
@@ -669,8 +672,8 @@ def _ignore_outcome(value: Any, error: SwarmError | None) -> None:
 
 
 def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
-    """Set nodes to *unknown* until they report. The scheduler continues using them, except for the
-    managers that Raft has not heard from in this term."""
+    """Set nodes to *unknown* until their agents open a session. The scheduler continues using them,
+    except for the managers that Raft has not heard from in this term."""
     answered = [
         follower.id
         for follower in replica.status().followers
@@ -685,7 +688,7 @@ def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Repli
         elif is_up(node) or node.message == SILENT_MANAGER_MESSAGE:
             message = RECONNECTING
         else:
-            continue  # it has joined, but never opened a session
+            continue  # the node has joined, but has never opened a session
         if (node.state, node.message) != (NodeState.UNKNOWN, message):
             unknown = replace(node, state=NodeState.UNKNOWN, message=message)
             tx.update(unknown, Reason("new-leader"))

@@ -1,9 +1,9 @@
 """Locks: the requests that acquire, renew and release them, their expiry, and fenced writes.
 
 Every caller that holds or waits for a lock has one :class:`~pyswarm.model.Lock` object in the
-store. The objects with one name form a queue in order of creation. Those at its front are the
-holders, and only they have tokens. A lock has a single holder, unless every holder has asked for a
-greater ``limit``.
+store. The objects with one name form a queue in order of creation. The objects at the front of the
+queue are the holders, and only they have tokens. A lock has a single holder, unless every holder
+has asked for a greater ``limit``.
 
 Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
 an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
@@ -31,8 +31,8 @@ HOLD_FRACTION = 0.9
 successful renewal. The rest is a margin for clock drift and for cancelling the block."""
 
 RENEW_FRACTION = 0.25
-"""The fraction of the ``ttl`` after which a lease is renewed. Most of it remains for an
-election."""
+"""The fraction of the ``ttl`` after which a lease is renewed. That leaves most of the ``ttl`` to
+survive an election."""
 
 TTL_MIN_S = 0.5
 """A shorter lease would be lost whenever a disk sync or a garbage collection is slow."""
@@ -148,7 +148,7 @@ def _has_room(holders: list[Lock], lock: Lock) -> bool:
 def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
     # The version makes the token increase from turn to turn. Cluster time, in microseconds, keeps
     # it increasing after a restore from a backup, which lowers the version. Further grants in the
-    # same turn increment it.
+    # same turn increment the token.
     token = int(tx.now * 1_000_000) + tx.version
     return replace(lock, token=max([token, *(other_lock.token + 1 for other_lock in earlier)]))
 
@@ -167,7 +167,8 @@ def check_fences(view: Reader, scope: RequestScope) -> None:
 class LockTimers:
     """When each holder and waiter expires, by one manager's monotonic clock.
 
-    Followers keep these too, so that an election does not prolong the lease of a dead holder.
+    Followers keep these timers too, so that an election does not prolong the lease of a dead
+    holder.
     """
 
     def __init__(self) -> None:

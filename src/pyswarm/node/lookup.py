@@ -62,7 +62,8 @@ def list_objects(
     Common filters: ``id`` and ``name`` (prefixes), ``label`` (``key`` or ``key=value``). Services:
     ``mode``. Tasks: ``service``, ``node``, ``desired_state`` (``running``, ``shutdown``,
     ``accepted``), ``state``, ``slot``. Nodes: ``role``, ``membership``, ``availability``,
-    ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown one.
+    ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown
+    filter.
     """
     wanted = {
         key: _values(key, value) for key, value in (filters or {}).items() if value is not None
@@ -98,7 +99,7 @@ def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id
 def _candidates(
     reader: Reader, kind: str, wanted: Mapping[str, list[Any]], self_id: str
 ) -> Iterable[Any]:
-    """Return the objects to filter: as few as an index allows."""
+    """Return the objects to filter, narrowed down by an index where possible."""
     if kind == "task" and len(wanted.get("service", ())) == 1:
         service = find(reader, "service", str(wanted["service"][0]))
         return reader.tasks_of_service(service.id)
@@ -145,7 +146,7 @@ def _matches_mode(service: Any, value: str) -> bool:
 
 def _matches_desired_state(task: Any, value: str) -> bool:
     """Return whether a task meets Docker's filter: ``running`` and ``accepted`` mean tasks that
-    should run, ``shutdown`` all others."""
+    should run, and ``shutdown`` means all other tasks."""
     should_run = bool(task.desired_state <= TaskState.COMPLETE)
     if value in ("running", "accepted"):
         return should_run

@@ -1,14 +1,15 @@
 """One node, manager or worker or both, as one deterministic machine.
 
-:meth:`NodeMachine.step` gives an input to the part that it concerns, runs all parts until none has
-work left, and returns the effects. Raft, store, turns, sessions and the agent are wired only here,
-so whatever runs this machine (the trio driver, the simulator, a test) runs the real wiring.
+:meth:`NodeMachine.step` gives an input to the part that it concerns, runs all parts until no part
+has work left, and returns the effects. Raft, store, turns, sessions and the agent are wired only
+here, so whatever runs this machine (the trio driver, the simulator, a test) runs the real wiring.
 
-- Every node has an **agent**, with a session to the leader (its own node included).
+- Every node has an **agent**, with a session to the leader (which may be the same node).
 - A manager has a :class:`~pyswarm.node.manager.Manager`: the replica, the store and, while it
   leads, the :class:`~pyswarm.node.leadership.Leadership`.
-- A **follower** forwards requests to the leader, once, with the caller's identity, and redirects
-  agents to the leader. Reads are answered here, after a read index.
+- A **follower** forwards requests to the leader (a forwarded request is never forwarded again),
+  with the caller's identity, and redirects agents to the leader. It answers reads itself, after it
+  has applied the log up to a read index.
 """
 
 from __future__ import annotations
@@ -97,7 +98,8 @@ NOT_A_MANAGER = (
 INIT_UNFINISHED = "This node stopped before its swarm was created."
 INIT_AGAIN_HINT = "initialise the swarm again in a new state directory"
 
-_address_of = lru_cache(maxsize=4096)(ManagerAddress)  # cached, because every message needs one
+# Cached, because every message needs an address.
+_address_of = lru_cache(maxsize=4096)(ManagerAddress)
 
 
 class NodeMachine:
@@ -219,7 +221,7 @@ class NodeMachine:
                 self._stop(keep_tasks=keep_tasks)
 
     def _run(self) -> None:
-        """Run all parts until none has work left. A large batch of tasks ends the step early."""
+        """Run all parts until no part has work left. A large batch of tasks ends the step early."""
         now, out, manager = self._now, self._out, self.manager
         if manager is not None:
             manager.advance_time(now)
@@ -293,7 +295,8 @@ class NodeMachine:
                 if identity.is_manager and self._is_removed(message):
                     self._halt_reason = "removed"
                     self._stop()
-                # A former manager may still refuse a session; other workers may not.
+                # A refusal from a former manager is still accepted, but a refusal from any other
+                # worker is ignored.
                 if identity.is_manager or any(
                     manager.node_id == peer.node_id for manager in self._managers
                 ):
@@ -309,7 +312,7 @@ class NodeMachine:
             node is None or node.should_be_manager
         )
         if may_rejoin and refusal.code != REMOVED_CODE:
-            return False  # the leader admits an unknown replica again with its next session
+            return False  # the leader readmits an unknown replica when it opens its next session
         return self._removal.on_refused(refusal, self.agent.session_id, self._now)
 
     def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
@@ -436,7 +439,8 @@ class NodeMachine:
     def _serve_forwarded(
         self, identity: Identity, addr: str, number: int, request: Request
     ) -> None:
-        """Serve a request that a follower forwards. Only managers may forward, and only once."""
+        """Serve a request that a follower forwards. Only managers may forward, and a request is
+        never forwarded a second time."""
         answer = self._forwarder.replier(identity.node_id, addr, number)
         leadership = self.manager.leadership if self.manager is not None else None
         if identity.role is not Role.MANAGER:
@@ -482,14 +486,15 @@ class NodeMachine:
         self._membership_may_have_changed = True
 
     def _seed_known_managers(self) -> None:
-        """Give the agent, as its first input, the managers' addresses of the node's last run."""
+        """Give the agent, as its first input, the managers' addresses that the node saved in its
+        last run."""
         if not self._has_seeded_managers:
             self._has_seeded_managers = True
             self._step_agent(ManagersKnown(self._managers))
 
     def _follow_leader(self, manager: Manager) -> None:
-        """Notify a manager's agent of a new leader. The replica learns of it before the agent's
-        session is refused."""
+        """Notify a manager's agent of a new leader. The replica learns of the new leader before the
+        agent's session is refused."""
         replica, leader = manager.replica, manager.leader
         self._membership_may_have_changed = True
         if replica.role.name == "LEADER" and manager.leadership is None:
@@ -519,12 +524,13 @@ class NodeMachine:
         if managers and managers != self._managers:
             self._managers = managers
             self._save_record()
-            # A session may have reported newer managers, but the agent should try these too.
+            # A session may have reported newer managers, but the agent should try these addresses
+            # too.
             self._step_agent(ManagersKnown(managers))
 
     def _check_initialized(self, manager: Manager) -> None:
         """Halt with an error if the first node of a swarm stopped before its swarm was on disk: no
-        other node has the swarm, so this one would wait forever."""
+        other node has the swarm, so this node would wait forever."""
         if self.config.bootstrap is not None:
             return
         knows_others = any(known.node_id != self.node_id for known in self._managers)
@@ -639,9 +645,10 @@ class NodeMachine:
 def _was_removed_from_group(manager: Manager, manager_status: ManagerStatus | None) -> bool:
     """Return whether the leader of the session has removed this member from the Raft group.
 
-    A replica usually learns that from the log, or from other members. It cannot if the log never
-    reached it, or if all members that it knows have left. A replica that follows a leader stays a
-    member, even if another swarm, recreated by force from one member, reports otherwise.
+    A replica usually learns that from the log, or from other members. It cannot learn it that way
+    if the log never reached it, or if all members that it knows have left. A replica that follows a
+    leader stays a member, even if another swarm, recreated by force from one member, reports
+    otherwise.
     """
     replica = manager.replica
     if manager_status is not None and (

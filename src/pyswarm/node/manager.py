@@ -51,8 +51,8 @@ READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within t
 
 SLEEP_TICKS_MAX = 20
 """A member wakes at least once in this number of ticks (one second), even if its replica needs no
-tick: it may become leader at any time and then needs a fresh wall clock, and the driver measures
-how late it wakes."""
+tick. There are two reasons: the member may become leader at any time and then needs a recent
+wall-clock reading, and the driver measures the event loop's lag from how late the member wakes."""
 
 APPLY_BYTES_MAX = 64 * 1024
 """The bytes of log entries that a member applies in one step while it catches up, as after a
@@ -66,7 +66,7 @@ NO_LEADER = (
 REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
 MANAGER_COUNT_KEY = "managers"
 """The key in an error's details for the number of managers, if too few can be reached. A caller
-that finds it need not retry soon, because that rarely changes quickly."""
+that finds this key need not retry soon, because the situation rarely changes quickly."""
 
 
 @attrs.define
@@ -103,16 +103,17 @@ class Manager:
         self._peers: dict[int, ManagerAddress] = {}
         self._indexed_configuration: Configuration | None = None
         self._configured_addresses: dict[int, ManagerAddress] = {}
-        """The members of that configuration, at the addresses that it records."""
+        """The members of ``_indexed_configuration``, at the addresses that it records."""
         self._member_addresses: dict[int, ManagerAddress] = {}
         """The same members, at their latest known addresses."""
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
-        """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
+        """Set when the replica's ``standing`` or the leadership changes. ``NodeMachine`` resets
+        it."""
         self._last_heard_at: dict[int, float] = {}
         self.confirmed_at: float = 0.0
-        """The wall-clock time of the last message from the leader, or from any member if this one
-        leads."""
+        """The wall-clock time of the last message from the leader, or from any member if this
+        member leads."""
         self._started_at = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
@@ -172,7 +173,7 @@ class Manager:
             self._leader_heard_at = self._now
 
     def update_address(self, peer: ManagerAddress) -> None:
-        """Use this address for a member, until the log or a message has another one."""
+        """Use this address for a member, until the log or a message provides another address."""
         members = self._addresses_by_member()
         for id, known in members.items():
             if known.node_id == peer.node_id and known != peer and id != self.replica.id:
@@ -201,7 +202,7 @@ class Manager:
             self._next_tick = now + self.config.tick_s / 2
 
     def advance_time(self, now: float) -> None:
-        """Run the next tick that has work, once it is due; skip those that the node slept
+        """Run the next tick that has work, once it is due; skip the ticks that the node slept
         through."""
         self._now = now
         if now >= self._next_tick:
@@ -233,7 +234,8 @@ class Manager:
         tick_s, leadership = self.config.tick_s, self.leadership
         idle_ticks = self.replica.quiet_ticks()
         if idle_ticks and leadership is None and self.replica.role is not LEADER:
-            idle_ticks -= 1  # see ``skip_idle_ticks``
+            # Wake one tick early, because ``skip_idle_ticks`` postpones a follower's overdue tick.
+            idle_ticks -= 1
         at = self._next_tick + idle_ticks * tick_s
         if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest
@@ -398,7 +400,7 @@ class Manager:
             self._end_read(number, self.no_leader_error())
 
     def _install(self, entry: Entry) -> None:
-        """Install a committed entry: the leader installs the transaction that it decided, other
+        """Install a committed entry: the leader installs the transaction that it decided, and other
         members apply the entry."""
         leadership = self.leadership
         tx = leadership.transaction_for(entry.index, entry.term) if leadership is not None else None
@@ -410,7 +412,8 @@ class Manager:
             if self._raft_config.batch_learners:
                 for kind, _, new, _ in commit.changes:
                     if kind == "lock" and new is not None and new.is_held:
-                        self.expedite(new.node_id)  # its caller may be waiting for the grant
+                        # The lock's new holder may be waiting for the grant.
+                        self.expedite(new.node_id)
         else:
             commit = self.store.apply(entry.index, entry.data)
             self.out.add(Published(commit))
@@ -489,7 +492,8 @@ class Manager:
             try:
                 leadership.work(now)
             except Exception as problem:
-                # A reconciler that raises is a bug: the turn is dropped, another member may lead.
+                # A reconciler that raises is a bug: the turn is dropped, and this member steps down
+                # so that another member can lead.
                 self.out.observe("turn.failed", "critical", error=repr(problem), exc=problem)
                 self.resign(f"internal error: {problem!r}")
                 self.replica.step_down()
@@ -563,9 +567,9 @@ class Manager:
         )
 
     def is_reachable(self, member_id: int) -> bool:
-        """Return whether a message from the member arrived within three election timeouts, in which
-        every running member campaigns or votes. After a start, all members count as reachable for
-        that long."""
+        """Return whether a message from the member arrived within the last three election timeouts,
+        a period in which every running member campaigns or votes. After a start, all members count
+        as reachable for that long."""
         timeout_s = self._raft_config.election_timeout_ticks * self.config.tick_s
         # Followers get messages only from their leader, so the silence of other members counts only
         # from the leader's last message.
@@ -591,7 +595,7 @@ class Manager:
 
 
 def _slice_length(entries: tuple[Entry, ...]) -> int:
-    """Return how many of ``entries`` fit into one step; at least one, if there are any."""
+    """Return how many of ``entries`` fit into one step; at least 1, unless ``entries`` is empty."""
     size = 0
     for count, entry in enumerate(entries):
         size += len(entry.data)

@@ -10,7 +10,7 @@ at a time:
 - a member is removed if its node should be a worker, has left or was deleted (a leader transfers
   leadership first);
 - ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
-  newest one that all present and future members can read.
+  newest format that all present and future members can read.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def node_of_member(member: Member) -> ManagerAddress:
     return _parse_context(member.context)
 
 
-@lru_cache(maxsize=1024)  # needed for every member in each of the leader's reviews
+@lru_cache(maxsize=1024)  # called for every member whenever the leader reviews the membership
 def _parse_context(context: bytes) -> ManagerAddress:
     node_id, _, addr = context.decode().partition(" ")
     return ManagerAddress(node_id, addr)
@@ -103,9 +103,9 @@ class RaftMembership:
     def changes(
         self, view: Reader, configuration: Configuration, caught_up: Iterable[int]
     ) -> Iterator[MembershipChange]:
-        """Yield the membership changes that are needed now, the most urgent first. Only one can be
-        proposed at a time, and the replica may refuse one that would cost the quorum; the caller
-        then tries the next. New voters come before removals."""
+        """Yield the membership changes that are needed now, the most urgent first. Only one change
+        can be proposed at a time, and the replica may refuse a change that would lose the quorum;
+        the caller then tries the next change. New voters come before removals."""
         members = {node_of_member(member).node_id: member for member in configuration.members}
         caught_up_ids = tuple(caught_up)
         has_changes = False
@@ -166,7 +166,8 @@ class RaftMembership:
         return min([FORMAT, *formats])
 
     def _plugins(self, view: Reader, members: Mapping[str, Member]) -> tuple[str, ...]:
-        """Return the plug-ins to record. Those of spares do not count, as a spare cannot lead."""
+        """Return the plug-ins to record. The plug-ins of spares do not count, as a spare cannot
+        lead."""
         node_ids = [id for id, member in members.items() if not self._is_spare(view, member)]
         return plugins_to_record(view.swarm, map(view.node, node_ids))
 
@@ -214,10 +215,11 @@ class RaftMembership:
 
 
 def check_demotion(view: Reader, body: object, replica: Replica) -> None:
-    """Refuse a demotion that would cost the quorum.
+    """Refuse a demotion that would lose the quorum.
 
     Only the leader's replica knows which members can be reached, and that may soon change. So the
-    check runs before the request is queued, and leaves no record. Raises ``FailedPrecondition``.
+    check runs before the request is queued, and stores no request record. Raises
+    ``FailedPrecondition``.
     """
     if not isinstance(body, UpdateNode) or body.spec.desired_role is Role.MANAGER:
         return

@@ -1,8 +1,8 @@
-"""The messages between nodes, other than those of sessions: Raft messages, forwarded requests and
+"""The messages between nodes, other than session messages: Raft messages, forwarded requests and
 joins.
 
 The transport authenticates the sender, so messages do not carry its identity; a forwarded request
-carries that of the original caller.
+carries the identity of the original caller.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class AttachmentRequest:
 @value
 @frozen(weakref_slot=False)
 class StopNotice:
-    """A worker announces that it stops. Any manager passes that on to the leader."""
+    """A worker announces that it stops. Any manager passes the notice on to the leader."""
 
     number: int
 
@@ -69,7 +69,7 @@ class JoinRequest:
     """A new node asks to join, with its token.
 
     A retry with the same ``request_id`` gets the node that the first attempt created. ``csr``
-    requests a certificate, if the network needs one.
+    requests a certificate, if the transport uses certificates.
     """
 
     request_id: str
@@ -86,7 +86,8 @@ class JoinReply:
     """The new node's identity, or a ``SwarmError`` in ``error``.
 
     Over TLS the reply has a certificate (``chain``) and the ``root`` to trust. During a rotation,
-    ``coming`` is the next root. ``as_of`` is the field of the same name in ``Trust``.
+    ``coming`` is the certificate of the next root. ``as_of`` tells how recent these roots are, like
+    the field of the same name in ``Trust``.
     """
 
     request_id: str

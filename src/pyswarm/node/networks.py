@@ -54,7 +54,8 @@ def create_network(tx: Transaction, request: CreateNetwork, context: Context) ->
 
 
 def create_predefined(tx: Transaction, context: Context) -> None:
-    """Create every swarm's networks: ``ingress``, and the node-local ``bridge`` and ``host``."""
+    """Create the networks that every swarm has: ``ingress``, and the node-local ``bridge`` and
+    ``host``."""
     if tx.by_name("network", INGRESS) is None:
         _create(tx, NetworkSpec(name=INGRESS, ingress=True), context)
     for name in PREDEFINED:

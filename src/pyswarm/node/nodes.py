@@ -1,7 +1,9 @@
 """The request handlers for nodes: join, leave, update, removal, and agents' reports.
 
-``role`` is a node's current role, ``spec.desired_role`` the one that users want;
-:mod:`pyswarm.node.membership` changes the first to match, through the membership of the Raft group.
+``role`` is a node's current role, and ``spec.desired_role`` is the role that users want.
+:mod:`pyswarm.node.membership` makes ``role`` match by changing the membership of the Raft group.
+``left_seat`` marks a manager that has left the swarm, and therefore has to give up its Raft
+membership.
 """
 
 from __future__ import annotations
@@ -45,12 +47,13 @@ REVOKED_FOR_S = 7 * 24 * 3600.0
 """How long a removed node's certificate stays on the revocation list after it has expired."""
 
 OUTAGE_PERIODS = 6
-"""The heartbeat periods for which a node keeps its tasks during an outage of its executor: by
-default 30 s, which is enough for an engine to restart."""
+"""The number of heartbeat periods for which a node keeps its tasks during an outage of its
+executor. With the default period that is 30 s, which is long enough for a container engine to
+restart."""
 
 STATUS_REASONS = {state: Reason("status", (str(state),)) for state in TaskState}
-"""The reason for each state's changes, created only once because agents report thousands of
-statuses."""
+"""The ``Reason`` for a change to each task state. They are created in advance because agents report
+thousands of statuses."""
 
 TOKEN_ERROR = "A valid join token is necessary to join this cluster"
 
@@ -117,7 +120,7 @@ def _check_demotion(reader: Reader) -> None:
 def remove_node(tx: Transaction, request: RemoveNode, context: Context) -> None:
     """Delete a node that is down (with ``force``, any node) and revoke its certificate."""
     node: Node = tx.need("node", request.node_id)
-    # This includes a node that is being demoted: its vote may be the last one.
+    # This includes a node that is being demoted: it may be the last voter.
     if node.manager is not None or node.left_seat:
         raise FailedPrecondition(
             f"node {node.id} is a cluster manager and is a member of the raft cluster. "
@@ -164,8 +167,9 @@ def _delete_node(tx: Transaction, node: Node) -> None:
 def register_node(tx: Transaction, request: RegisterNode, context: Context) -> Node:
     """Mark a node as ready and store its description, after its agent opened a session.
 
-    If the node reports an outage of its executor, its state is unknown instead, and ``down_at`` is
-    the end of its grace period. It stays down until the outage is over.
+    If the node reports an outage of its executor, it is marked as UNKNOWN rather than READY, and
+    ``down_at`` is set to the end of its grace period, when it will be marked as DOWN. A node that
+    is already DOWN stays DOWN until the outage is over.
     """
     node = tx.node(request.node_id)
     if node is None:
@@ -243,8 +247,8 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
 
 
 def _repeats_status(task: Task, status: TaskStatus) -> bool:
-    """Return whether a report repeats the known status. Times do not count: agents lack cluster
-    time."""
+    """Return whether a report repeats the known status. Timestamps are not compared, because agents
+    do not know the cluster time."""
     return (
         status.state is task.state
         and status.message == task.message

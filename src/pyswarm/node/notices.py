@@ -1,10 +1,10 @@
 """Decides when the leader notifies its followers that an entry is committed.
 
-Every append carries the commit index. Without a next append, the leader sends a separate notice,
-which wakes each follower a second time for one entry. While a single caller writes back to back,
-the leader therefore holds the notice briefly, so that the next append replaces it. The follower
-that forwards that caller's requests is exempt, because the caller may read its store. In all other
-cases the notice is sent at once, because watchers on the followers wait for it.
+Every append carries the commit index. If no further append follows, the leader sends a separate
+notice, which wakes each follower a second time for one entry. While a single caller writes back to
+back, the leader therefore holds the notice briefly, so that the next append replaces it. The
+follower that forwards that caller's requests is exempt, because the caller may read its store. In
+all other cases the notice is sent at once, because watchers on the followers wait for it.
 """
 
 from __future__ import annotations
@@ -53,6 +53,6 @@ class CommitNotices:
         self.due_at = now + HOLD_S
 
     def release_if_due(self, now: float) -> None:
-        """Let the replica send a notice that no append has replaced in time."""
+        """Let the replica send a held notice if no append has replaced it in time."""
         if now >= self.due_at and self._replica.has_commit_notice:
             self._replica.holds_commit_notices = False

@@ -2,12 +2,12 @@
 
 An :class:`ObjectCursor` runs next to a store. It turns the store's history into *updates*, and
 reports its position, from which another cursor can continue after a reconnect or a restart. If the
-history no longer reaches back that far, it lists the objects as they were at the start of the
-history, and continues from there.
+history no longer reaches back that far, the cursor lists the objects as they were at the start of
+the history, and continues from there.
 
 An :class:`ObjectMirror` runs next to the application, possibly in another process. It remembers
-what the application has seen, and turns updates into changes, so that a new list repeats nothing
-and omits no removal.
+what the application has seen, and turns updates into changes, so that after a new listing the
+application sees no change twice and misses no removal.
 """
 
 from __future__ import annotations
@@ -46,8 +46,9 @@ _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
 
 class ObjectCursor:
-    """A position in the history of one kind. With ``owned``, it also follows what objects own.
-    With ``is_builtin``, the kind is one of the store's own, such as ``"node"``."""
+    """A position in the history of the objects of one kind. With ``owned``, the cursor also reports
+    changes of everything that those objects own. With ``is_builtin``, the kind is a built-in kind
+    of the store, such as ``"node"``."""
 
     def __init__(
         self,
@@ -65,14 +66,15 @@ class ObjectCursor:
         self._watch: Watch | None = None
 
     def take(self, store: Store, epoch: int = 0) -> list[Update]:
-        """Return the next updates, or none if there are none yet.
+        """Return the next updates, or an empty list if there are none yet.
 
         The first ``store`` must be up to date. A later call may pass a different store, for example
         after a snapshot was installed.
         """
         if self._watch is None:
             return self._start(store, epoch) if store.has_swarm else []
-        with suppress(Compacted):  # a store that was replaced still has the changes before that
+        # A replaced store still has the changes from before its replacement.
+        with suppress(Compacted):
             if (updates := self._follow(store)) or store is self._store:
                 return updates
         return self._resume(store, self._watch.version)
@@ -113,7 +115,8 @@ class ObjectCursor:
         return updates
 
     def _list(self, store: Store, version: int) -> list[Update]:
-        """Return the objects as they were at ``version``, followed by the changes since."""
+        """Return the objects as they were at ``version``, followed by the changes after that
+        version."""
         watch = self._open(store, version)
         changes = [change for commit in _drain(watch) for change in commit.changes]
         resources = (

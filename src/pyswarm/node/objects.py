@@ -1,4 +1,4 @@
-"""The request handlers for objects of an application's own kinds.
+"""The request handlers for objects of the kinds that an application defines.
 
 An object is a ``Resource`` named ``Kind/name``, which makes names unique within a kind. The kind is
 an ``Extension``, registered with its first object. Specs and statuses are JSON that managers store
@@ -149,7 +149,7 @@ def adopt(tx: Transaction, mark: int, owner: str) -> None:
     """Make the object with the id ``owner`` the owner of everything that a request has created
     since ``mark``.
 
-    Raises ``NotFound`` if it has created something and that object is gone.
+    Raises ``NotFound`` if the request has created something and the owner is gone.
     """
     for kind, old, new, because in tx.changes_since(mark):
         if old is None and kind in OWNABLE_KINDS and (created := tx.get(kind, new.id)) is not None:
@@ -180,7 +180,7 @@ def _checked_spec(spec: ResourceSpec, stored: ResourceSpec | None = None) -> Res
 
 
 def _get_at_generation(tx: Transaction, id: str, generation: int) -> Resource:
-    """Return an object if it has this generation; 0 accepts any."""
+    """Return an object if it has this generation; a generation of 0 matches any."""
     current: Resource | None = tx.get("resource", id)
     if current is None:
         raise NotFound(f"object {id} not found", hint="it was removed")

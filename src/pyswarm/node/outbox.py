@@ -27,7 +27,7 @@ class Outbox:
         self.effects.append(effect)
 
     def send(self, node_id: str, addr: str, message: Any) -> None:
-        """Send a message to a node, which may be this one."""
+        """Send a message to a node, which may be this node."""
         if node_id == self.node_id:
             self.to_self.append(message)
         else:

@@ -33,7 +33,7 @@ from pyswarm.store import Transaction
 
 
 def create_secret(tx: Transaction, request: CreateSecret, context: Context) -> Secret:
-    """Create a secret. One with a driver has no payload here."""
+    """Create a secret. A secret that a driver provides has no stored payload."""
     written = _create(tx, "secret", request, context)
     assert isinstance(written, Secret)
     return written
@@ -98,8 +98,8 @@ def _update(
 def _swap_names(
     tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Reason
 ) -> Secret | Config:
-    """Give ``version`` the name that it is a version of; the current holder of that name gets the
-    old name of ``version``."""
+    """Rename the secret or config ``version`` to ``name``, the base name of which it is a version.
+    The object that currently has that name gets the old name of ``version``."""
     if version.version_of.lower() != name.lower():
         raise InvalidArgument("only updates to Labels are allowed")
     holder = tx.by_name(kind, name)

@@ -2,10 +2,11 @@
 
 A manager lists its plug-ins as ``kind:name`` in an engine label, and the leader records the union
 of those lists in ``Swarm.plugins``. A leader that lacks a recorded plug-in hands over to a manager
-that has them all. Until then it makes none of the decisions that the plug-in takes part in.
+that has all recorded plug-ins. Until then it makes none of the decisions that the plug-in takes
+part in.
 
 A name is dropped once no manager lists it. Admission functions are the exception: they guard the
-swarm, so a restart that omits one by mistake must not switch it off.
+swarm, so a restart that omits an admission function by mistake must not switch it off.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ ADMISSION, FILTER, STRATEGY, IPAM = "admission:", "filter:", "strategy:", "ipam:
 
 
 def plugin_name(plugin: object) -> str:
-    """Return the ``name`` of a plug-in, or else that of its function or class."""
+    """Return the ``name`` of a plug-in, or else the name of its function or class."""
     name = getattr(plugin, "name", None)
     if not isinstance(name, str):
         if isinstance(plugin, partial):

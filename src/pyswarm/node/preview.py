@@ -40,7 +40,7 @@ time."""
 
 TURNS_PER_TASK_MAX = 100
 """After this many turns for each task, the reconcilers are considered to be in a loop. Replacing a
-task takes fewer than ten."""
+task takes fewer than ten turns."""
 
 Action = Callable[[Transaction, Context], object]
 
@@ -84,7 +84,7 @@ class Preview:
         self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
         self.decisions: dict[tuple[str, str], Change] = {}
         """The net change of each object by kind and id, as of the last write by a request or a
-        reconciler. So a new task appears as assigned, although it runs by now."""
+        reconciler. So a new task appears as assigned, even if the preview has started it since."""
         self.commits: list[Commit] = []
         self._unplaced = {task.id: None for task in store.tasks() if is_unplaced(task)}
         self._unchecked = {service.id: None for service in store.services()}
@@ -144,7 +144,7 @@ class Preview:
         self._now += TURN_S
 
     def settle_in_steps(self) -> Iterator[None]:
-        """Run turns until nothing changes any more, and yield before each one."""
+        """Run turns until nothing changes any more, and yield before each turn."""
         turns = tasks = 0
         while (due_at := self._due_at()) is not None:
             yield
@@ -216,7 +216,8 @@ class Preview:
             return
         if change.kind == "task" and _next_state(change.new):
             self._unreported[change.id] = None
-        elif change.kind == "node":  # it may have returned, with tasks that it still has to stop
+        # The node may have come back, with tasks that it still has to stop.
+        elif change.kind == "node":
             self._unreported |= {t.id: None for t in tx.tasks_of_node(change.id) if _next_state(t)}
 
     def placed(self) -> list[Task]:
@@ -263,8 +264,8 @@ def is_placed(task: Task) -> bool:
 
 
 def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[str, int]:
-    """Return how many tasks each incomplete service lacks, by name: those that wait for a node,
-    and those that ended and that the restart policy does not replace."""
+    """Return how many tasks each incomplete service lacks, by name: the tasks that wait for a node,
+    and the tasks that ended and that the restart policy does not replace."""
     services = view.services() if among is None else among
     return {
         service.spec.name: number

@@ -85,6 +85,6 @@ def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
         if service is None or not isinstance(service.spec.mode, Replicated):
             continue
         because = Reason("rebalance", (node.hostname,))
-        for failed in successors(tx, task):  # left from an earlier request
+        for failed in successors(tx, task):  # successors left over from an earlier request
             tx.update(replace(failed, takes_over=""), because)
         tx.update(replace(task, move_to=node_id), because)

@@ -1,5 +1,5 @@
 """Runs the leader's reconcilers: decides which of them run in a turn, in which order, and when the
-next one is due.
+next reconciler is due.
 
 A reconciler runs after changes of the kinds that it watches, and when its own deadline has passed.
 Its next deadline only changes when it runs. Objects that are set aside (see
@@ -25,7 +25,8 @@ WATCHED = frozenset(KINDS) - UNWATCHED
 """All other kinds."""
 
 ROUNDS_MAX = 32
-"""The number of rounds after which the reconcilers are considered broken: they need under ten."""
+"""The number of rounds after which the reconcilers are considered broken: a turn normally needs
+fewer than ten."""
 
 
 SLICE_CHANGES = 512
@@ -35,8 +36,8 @@ decision pauses, so that the node can handle other inputs."""
 
 class TurnReconciler(Protocol):
     """A reconciler as the turn sees it. If it has an attribute ``watches``, a frozen set of kinds,
-    it does not run if only objects of other kinds changed. If it has a static method
-    ``must_see(obj)``, the objects that this selects are not hidden when they are set aside."""
+    it runs after changes of those kinds only. If it has a static method ``must_see(obj)``, the
+    objects for which that method returns true are not hidden when they are set aside."""
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None: ...
 
@@ -55,7 +56,7 @@ class _Member:
 
 def concerns_reconcilers(changes: Iterable[Change]) -> bool:
     """Return whether any change is of a kind that reconcilers read."""
-    for change in changes:  # noqa: SIM110 (in every turn: quicker than a generator)
+    for change in changes:  # noqa: SIM110 (runs in every turn; faster than any())
         if change[0] not in UNWATCHED:
             return True
     return False
@@ -139,7 +140,7 @@ class Reconcilers:
 
     def slices(self, tx: Transaction, now: float) -> Generator[None]:
         """Do the same as :meth:`run`, with pauses after long work. The store must not change until
-        the end."""
+        the generator is exhausted."""
         due_at = self.wake_at()
         is_due = due_at is not None and due_at <= now
         changed = tx.changes_since(0)

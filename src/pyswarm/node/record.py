@@ -48,7 +48,7 @@ class NodeRecord:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> NodeRecord:
-        """Decode a record. Raises ``InvalidArgument`` if ``data`` is not one."""
+        """Decode a record. Raises ``InvalidArgument`` if ``data`` is not a valid record."""
         try:
             raw: dict[str, Any] = json.loads(data)
             if raw["format"] != RECORD_FORMAT:

@@ -1,15 +1,15 @@
 """Replaces the Raft membership of a manager that lost its disk and joins again.
 
 Such a manager returns as a new node. If its old membership stayed, three managers would count as
-four voters, and the next failure would cost the quorum. So when a node is about to become a
+four voters, and the next failure would lose the quorum. So when a node is about to become a
 manager, by joining or by promotion, the leader looks for its *predecessor*: a manager at the same
 address, or the only manager with the same host name. If the predecessor is unreachable, it is
 demoted in the same commit, and :mod:`pyswarm.node.membership` then removes its vote.
 
 A manager that answers is never replaced. A wrong guess destroys nothing either: the demoted node
 returns as a worker, and can be promoted again. A manager that returns with both a new name and a
-new address cannot be recognized, so the leader warns when it adds a manager while others are
-unreachable.
+new address cannot be recognized, so the leader warns when it adds a manager while other managers
+are unreachable.
 
 A predecessor that is a replica of ``Cluster.form`` is deleted instead. If it does return, it joins
 again by itself.
@@ -35,8 +35,8 @@ def predecessors(
     """Return the unreachable managers that ``request`` replaces.
 
     Raises ``Unavailable``, which callers retry, if a manager at the same address still answers, or
-    while it is unknown whether a predecessor does. Only the leader's replica knows that, so this
-    runs before the request is queued, and leaves no record.
+    while it is unknown whether a predecessor answers. Only the leader's replica knows that, so this
+    runs before the request is queued, and stores no request record.
     """
     newcomer = _newcomer(view, request)
     if newcomer is None:
@@ -71,7 +71,8 @@ def predecessors(
 def unreachable_managers(view: Reader, request: Request, replica: Replica) -> list[str]:
     """Return the node IDs of the unreachable managers, if ``request`` adds a manager."""
     newcomer = _newcomer(view, request)
-    if newcomer is None or is_replica(newcomer):  # a replica takes over such a manager's vote
+    # A replica takes over an unreachable manager's vote.
+    if newcomer is None or is_replica(newcomer):
         return []
     active = replica.active_members()
     return [

@@ -90,7 +90,7 @@ def _service_id(reader: Reader, name: str) -> str:
 
 
 def update_service(tx: Transaction, request: UpdateService, context: Context) -> Service:
-    """Give a service a new spec, roll it back to the previous one, or resume its paused update."""
+    """Give a service a new spec, roll it back to its previous spec, or resume its paused update."""
     service: Service = tx.need("service", request.service_id)
     if request.resume:
         return _resume_update(tx, service, request.version)
@@ -102,8 +102,8 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     requested = _validate_spec(tx, _with_current_names(tx, request.spec, *stored_specs), context)
     spec = _run_admission(tx, requested, service.spec, context)
     if spec != requested and spec == service.spec:
-        # `apply` and stacks cannot tell that admission will restore the stored spec. Writing it
-        # again would run a job again, and lose the previous spec.
+        # `apply` and stacks cannot tell that admission will restore the stored spec. Writing the
+        # spec again would rerun a job, and lose the previous spec.
         return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
     return _write_update(tx, service, spec, request, context)
 
@@ -113,7 +113,7 @@ def _write_update(
 ) -> Service:
     """Write a spec that was checked and admitted."""
     _check_same_mode(spec, service.spec)
-    # Reuse the stored parts if they are equal. The new ones may order their sets differently, and
+    # Reuse the stored parts if they are equal. The new parts may order their sets differently, and
     # the log would not record that difference.
     if spec.task == service.spec.task:
         spec = replace(spec, task=service.spec.task)
@@ -142,8 +142,8 @@ def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
 
 
 def _last_approved(service: Service) -> Service:
-    """Return the service with the spec to which the next update can be rolled back. This is never
-    one that still awaits approval."""
+    """Return the service with the spec to which the next update can be rolled back. That is never a
+    spec that still awaits approval."""
     previous = service.previous_spec
     if previous is None or not awaits_approval(service):
         return service
@@ -226,8 +226,8 @@ def _write_spec(
     seen_version: int,
     context: Context,
 ) -> Service:
-    """Write ``spec`` and keep the current one as the previous; the caller saw version
-    ``seen_version``."""
+    """Write ``spec``, and keep the current spec as the previous spec. ``seen_version`` is the
+    version of the service that the caller read."""
     changed = replace(
         service,
         spec=spec,
@@ -247,7 +247,7 @@ def _job_status(
     tx: Transaction, service: Service, spec: ServiceSpec, context: Context
 ) -> JobStatus | None:
     """Return a job's status after an update to ``spec``: every update runs a job again. A scheduled
-    job waits for its next time, unless the update is forced."""
+    job waits for its next scheduled run, unless the update is forced."""
     status, schedule = service.job_status, schedule_of(spec)
     if status is None:
         return None
@@ -262,8 +262,9 @@ def _job_status(
 
 def _expected_version(service: Service, seen_version: int) -> int:
     """Return the version to expect from a caller that has read version ``seen_version``. That is
-    the current version if only the orchestrator has written since (an update's progress, an
-    address): its writes are kept, and no other caller's spec is lost."""
+    the current version if only the orchestrator has written the service since then (for example, an
+    update's progress or an address). In that case the orchestrator's writes are kept, and no other
+    caller's spec is lost."""
     knows_spec = 0 < service.spec_written <= seen_version <= service.version
     return service.version if knows_spec else seen_version
 
@@ -292,7 +293,7 @@ def admit_automatic_rollback(tx: Transaction, service: Service, context: Context
     service with the result as its previous spec.
 
     This runs inside a reconciler, where an unexpected exception would set the service aside. It
-    therefore raises nothing but a ``SwarmError``, whatever a function returns.
+    therefore raises nothing but a ``SwarmError``, whatever an admission function returns.
     """
     previous = service.previous_spec
     assert previous is not None
@@ -339,7 +340,7 @@ def remove_service(tx: Transaction, request: RemoveService, context: Context) ->
     service: Service = tx.need("service", request.service_id)
     tx.delete("service", request.service_id, Reason("remove-service"))
     stack = service.spec.labels.get(NAMESPACE)
-    if stack and context.deferred_port_checks is None:  # otherwise at the end of the request
+    if stack and context.deferred_port_checks is None:  # a batch does this after its last step
         delete_unused_undo_plan(tx, stack, context.rng)
 
 
@@ -384,7 +385,7 @@ def _run_admission(
 
 
 def _with_network_ids(reader: Reader, spec: ServiceSpec) -> ServiceSpec:
-    """Replace the names of networks by their ids, which are what is stored."""
+    """Replace the names of networks by their ids, because specs are stored with ids."""
     if not spec.task.networks:
         return spec
     resolved = tuple(_resolve_network(reader, config) for config in spec.task.networks)
@@ -426,7 +427,7 @@ CONSTRAINT_FORMS_FORMAT = 2
 
 
 def check_constraints(view: Reader, spec: ServiceSpec) -> None:
-    """Refuse malformed constraints, and those that some managers do not know yet.
+    """Refuse malformed constraints, and constraints that some managers do not know yet.
 
     A manager of format 1 would ignore a form of constraint that it does not know, and run the tasks
     anywhere. Such a service is therefore refused until all managers know the form. It is then

@@ -44,7 +44,7 @@ def stop_request(node_id: str) -> Request:
 
 class Shutdown:
     """The clean stop of one node. A worker sends its announcement to each group of managers in
-    ``rounds`` in turn, until one accepts it."""
+    ``rounds`` in turn, until a manager accepts it."""
 
     def __init__(self, announce: Announce, rounds: Sequence[Sequence[ManagerAddress]]) -> None:
         self._announce = announce
@@ -104,8 +104,8 @@ class Shutdown:
         if manager is None:
             return self._is_announced or not (self._unanswered or self._rounds)
         if self._is_announced:
-            # Until the store contains the announcement, it is too old to show whether the vote must
-            # be handed over.
+            # Until the store contains the announcement, the store is too old to show whether the
+            # vote must be handed over.
             own = manager.store.node(manager.config.identity.node_id)
             return (own is None or has_stopped(own)) and manager.replica.transferee is None
         if self._unanswered and replica_policy(manager.config.description) is not None:

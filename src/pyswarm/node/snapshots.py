@@ -1,10 +1,10 @@
-"""Taking and restoring snapshots of the store, slice by slice.
+"""Takes and restores snapshots of the store in *slices*, small parts that are encoded separately.
 
 The store encodes at most 500 objects in a slice, so that no turn waits long.
 
 A member's snapshot has three stages: it is *taken*, one slice in each step; the disk *saves* it,
-between the log's writes; then it *takes effect*: the log in memory is compacted, and a Ready marks
-the saved snapshot as valid on disk, which is a small write.
+between the log's writes; then it *takes effect*: the log in memory is compacted, and Raft's next
+write (a ``Ready``) marks the saved snapshot as valid on disk, which is a small write.
 
 A snapshot from the leader is decoded in the same way, one slice in each step. Meanwhile the member
 answers its peers, and keeps its former store.
@@ -25,12 +25,13 @@ own slices."""
 
 LOG_BYTES_MAX = 24 * 1024 * 1024
 """A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
-last snapshot was larger, its size applies instead, so that snapshots cost no more than the log."""
+last snapshot was larger, its size is the threshold instead, so that writing snapshots costs no more
+than writing the log."""
 
 # The maximum size of the entries before a snapshot that are kept for slow followers.
 KEPT_BYTES_MAX = 8 * 1024 * 1024
 
-SAVE_RETRY_S = 10.0  # the pause after a snapshot that could not be saved (a full disk)
+SAVE_RETRY_S = 10.0  # the delay before a retry if saving failed, as on a full disk
 
 
 class SnapshotTaker:
@@ -42,7 +43,7 @@ class SnapshotTaker:
         self._packer = SlicePacker()
 
     def step(self) -> bool:
-        """Encode one slice, or several small ones. Return True once all are done."""
+        """Encode one slice, or several small slices. Return True once all slices are encoded."""
         size = 0
         while size < STEP_BYTES:
             slice_ = next(self._slices, None)
@@ -66,7 +67,8 @@ class SnapshotRestorer:
         self._reader = SnapshotReader()
 
     def step(self) -> Store | None:
-        """Decode one slice, which takes a few milliseconds. Return the store once all are done."""
+        """Decode one slice, which takes a few milliseconds. Return the store once all slices are
+        decoded."""
         slice_ = next(self._slices, None)
         if slice_ is None:
             return self._reader.finish()
@@ -80,7 +82,7 @@ class Snapshots:
     def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
         self.index: int = index  # the last log index that the latest snapshot covers
         self.count: int = 0  # snapshots taken since the start
-        self.is_taking: bool = False  # there is a slice to encode
+        self.is_taking: bool = False  # whether a slice is waiting to be encoded
         self._replica = replica
         self._out = out
         self._taker: SnapshotTaker | None = None

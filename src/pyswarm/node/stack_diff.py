@@ -1,8 +1,8 @@
 """The differences that a deployment would make, computed on a fork of the store.
 
 The first task of a rolling update is replaced in the turn of the request itself;
-:mod:`pyswarm.node.whatif` predicts on which node. The others are replaced later, one after another,
-on nodes that cannot be known yet, so they are only counted.
+:mod:`pyswarm.node.whatif` predicts on which node. The other tasks are replaced later, one after
+another, on nodes that cannot be known yet, so they are only counted.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class StackChange(Serializable):
     kind: str
     """The kind of the object."""
     name: str
-    """Its name in the swarm."""
+    """The object's name in the swarm."""
     action: str
     """``create``, ``update`` or ``remove``."""
     fields: tuple[Difference, ...] = ()
@@ -58,7 +58,7 @@ class StackChange(Serializable):
     later: tuple[str, ...] = ()
     """The current node of each task that a rolling update replaces afterwards."""
     waits: tuple[str, ...] = ()
-    """The reason for each task that would find no node."""
+    """For each task that would find no node, the reason why."""
 
     def lines(self, stack: str) -> Iterator[str]:
         """Describe the change for display, one difference per line."""
@@ -89,7 +89,8 @@ def _is_later_version(name: str) -> bool:
 @exported_by("pyswarm")
 @attrs.frozen
 class StackDiff(Serializable):
-    """The changes that a deployment would make. It is false if there are none."""
+    """The changes that a deployment would make. Its truth value is False if there are no
+    changes."""
 
     stack: str
     """The stack's name."""

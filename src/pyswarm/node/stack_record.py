@@ -1,7 +1,8 @@
 """The record of a stack's last deployment: the steps that undo it.
 
-Each stack has one record, stored as a resource that clients do not list. Payloads stay encrypted in
-it. The next deployment replaces it, and it is deleted with the last service of the stack.
+Each stack has one record, stored as a resource that clients do not list. The payloads of secrets
+and configs stay encrypted in the record. The next deployment replaces the record, and it is deleted
+with the last service of the stack.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pyswarm.model.wire import packed, unpacked
 from pyswarm.node.lookup import free_id
 from pyswarm.store import Reader, Transaction
 
-KIND = "pyswarm.stack"  # the kind of such resources
+KIND = "pyswarm.stack"  # the resource kind of these records
 
 
 @attrs.frozen
@@ -37,7 +38,7 @@ def undo_plan(view: Reader, stack: str) -> UndoPlan | None:
 
 
 def save_undo_plan(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> None:
-    """Replace a stack's record; without ``steps``, delete it."""
+    """Replace a stack's record; if ``steps`` is empty, delete the record."""
     name = f"{KIND}.{stack}"
     record: Resource | None = tx.by_name("resource", name)
     because = Reason("remember-stack", (stack,))

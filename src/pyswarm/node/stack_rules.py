@@ -20,7 +20,7 @@ from pyswarm.templating import check_container, check_payload
 
 def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
     """Yield the rules that the spec breaks. Names stand in for the ids of secrets and configs,
-    which it does not have yet."""
+    which the spec does not have yet."""
     task = with_references(
         spec.task,
         lambda reference: with_id_and_name(

@@ -2,11 +2,11 @@
 
 Services that the deployment created are removed. Services that it removed are created again, with
 their networks, secrets and configs. Services that it changed get back their earlier specs. A
-deployment leaves a record of these steps (:mod:`pyswarm.node.stack_record`). In them, objects to
-remove are identified by name, since they had no id when the record was made.
+deployment leaves a record of these steps (:mod:`pyswarm.node.stack_record`). In those steps,
+objects to remove are identified by name, since they had no id when the record was made.
 
-If a service was changed since, other than in its number of replicas, only that change is undone,
-because a service keeps only its previous spec.
+If a service was changed after the deployment, other than in its number of replicas, only that
+change is undone, because a service keeps only its previous spec.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
     change. Raises ``FailedPrecondition`` if there is nothing to undo.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
-    one by one, so only a record shows which of them belong together."""
+    one by one, so only a record shows which services were deployed together."""
     services = [service for service in view.services() if stack_name(service) == stack]
     plan = undo_plan(view, stack)
     changed = _changed_since(services, plan)
@@ -205,12 +205,14 @@ def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
     rollback."""
     if before is None:
         return False
-    task = attrs.evolve(before.task, networks=service.spec.task.networks)  # names in the record
+    # The record has names instead of ids.
+    task = attrs.evolve(before.task, networks=service.spec.task.networks)
     return service.spec == attrs.evolve(before, task=task)
 
 
 def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
-    """Return the steps of a rollback in a valid order, without those that would change nothing."""
+    """Return the steps of a rollback in a valid order, without the steps that would change
+    nothing."""
     creations = [
         step for step in plan.steps if step.__class__ in REMOVALS and not _exists(view, step)
     ]
@@ -249,7 +251,7 @@ def _service_step(view: Reader, step: Step) -> Iterator[Step]:
 
 def _with_current_ids(view: Reader, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with the ids of networks, and without the ids of deleted secrets and configs:
-    the same request creates these again, under their names."""
+    the same request creates those secrets and configs again, under their names."""
 
     def change(reference: Reference) -> Any:
         kind, id, name, _ = reference_parts(reference)

@@ -156,7 +156,7 @@ def deployment_steps(
     *,
     prune: bool,
 ) -> tuple[Step, ...]:
-    """Return the steps that deploy ``stack``; none if the swarm already matches it.
+    """Return the steps that deploy ``stack``; an empty tuple if the swarm already matches it.
 
     ``services`` are its services' specs, as they will be stored. With ``prune``, objects that have
     the stack's label but are not in ``stack`` are removed.
@@ -205,7 +205,7 @@ def _service_steps(
 
 
 def with_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return ``spec`` with the ``force_update`` count of ``current``, unless it sets its own.
+    """Return ``spec`` with the ``force_update`` count of ``current``, unless ``spec`` sets a count.
 
     The count is part of the task spec, so resetting it would replace every task.
     """
@@ -234,8 +234,8 @@ def _specs(stack: Stack, kind: Kind) -> Mapping[str, Any]:
 def _payload_steps(
     view: Reader, kind: Kind, spec: Any, chosen: ChosenVersion, stack: str
 ) -> Iterator[Step]:
-    """Yield the creation of a new version, or the update of changed labels, unless the object
-    belongs to another stack."""
+    """Yield the step that creates a new version, or else the step that updates changed labels. The
+    labels of an object that belongs to another stack are not updated."""
     if chosen.is_new:
         create: Any = CreateSecret if kind == "secret" else CreateConfig
         base_name = spec.name if chosen.name != spec.name else ""
@@ -283,7 +283,8 @@ def _cleanup_steps(
 
 
 def _needed_for_rollback(view: Reader, stack: str) -> set[str]:
-    """Return the ids that a rollback of the last deployment needs, while its record stays."""
+    """Return the ids of the networks, secrets and configs that a rollback of the last deployment
+    would need."""
     plan = undo_plan(view, stack)
     steps = plan.steps if plan is not None else ()
     specs = [

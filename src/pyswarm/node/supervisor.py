@@ -37,7 +37,8 @@ from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Store, Transaction, expire_requests
 
 SUSPECT_KINDS = ("network", "node", "service")
-"""Of several objects that only fail together, the one whose kind comes last is set aside."""
+"""The kinds of objects that may be the cause of a failure (*suspects*). If several objects only
+fail together, the object whose kind comes last here is set aside."""
 
 SUSPECTS_PER_TURN_MAX = 16
 """The maximum number of objects that one turn sets aside or retries, since each costs several
@@ -78,13 +79,14 @@ class ReconcilerSupervisor:
         self.reconcilers: Reconcilers = Reconcilers()
         self.unbuilt: deque[type[StoreReconciler]] = deque()
         self.set_aside: dict[str, str] = {}
-        """The error for each suspect that is set aside: an object's id or a reconciler's name."""
+        """The error for each suspect that is set aside, by the object's id or the reconciler's
+        name."""
         self._is_broken = False  # whether building a reconciler failed
         self._retry_at: float | None = None
         self._retries = 0
 
     def start(self, now: float) -> None:
-        """Begin to build the reconcilers; call :meth:`build_next` until none is ``unbuilt``."""
+        """Begin to build the reconcilers; call :meth:`build_next` until ``unbuilt`` is empty."""
         self.unbuilt = deque(self._rngs)
         self.set_aside = {
             service.id: service.set_aside for service in self._store.services() if service.set_aside
@@ -109,8 +111,8 @@ class ReconcilerSupervisor:
         return at if self._retry_at is None else earlier(at, self._retry_at)
 
     def finish(self, tx: Transaction) -> Generator[None, None, DecidedTurn]:
-        """Run the reconcilers after the requests in ``tx``, in slices. The result may have another
-        transaction, with the same writes of the requests."""
+        """Run the reconcilers after the requests in ``tx``, in slices. After a failure, the result
+        has a different transaction, in which the requests' writes were replayed."""
         requested = tx.changes_since(0)
         retried = self._due_for_retry(requested, tx.now) if self.set_aside else []
         if not retried and not self._is_broken:
@@ -135,7 +137,8 @@ class ReconcilerSupervisor:
     def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, DecidedTurn]:
         reserve_for_reconcilers(tx)
         yield from reconcilers.slices(tx, tx.now)
-        reconcilers.wake_at()  # it calls the reconcilers too, so it belongs to the turn
+        # This runs reconciler code too, so a failure must count for this turn.
+        reconcilers.wake_at()
         expire_requests(tx, tx.now)
         if tx.mark() >= SLICE_CHANGES:
             yield
@@ -156,7 +159,7 @@ class ReconcilerSupervisor:
             if isinstance((yield from self._trial(requests)), DecidedTurn):
                 self._out.observe("object.resumed", **self._describe(suspect, requests))
             else:
-                # Moves it to the end, so that others are retried first.
+                # Move the suspect to the end, so that other suspects are retried first.
                 self.set_aside[suspect] = error
         set_aside_count = 0
         while not isinstance(outcome := (yield from self._trial(requests)), DecidedTurn):
@@ -185,7 +188,8 @@ class ReconcilerSupervisor:
     def _bisect(
         self, requests: _Requests, suspects: list[str], problem: Exception
     ) -> Generator[None, None, tuple[str, Exception]]:
-        """Return the first suspect that fails together with those before it, and its exception."""
+        """Return the first suspect that fails together with the suspects before it, and its
+        exception."""
         passes, fails = 0, len(suspects)  # numbers of visible suspects
         while fails - passes > 1:
             middle = (passes + fails) // 2
