@@ -8,10 +8,10 @@ joins as soon as a manager answers. It founds a swarm only if all of these condi
 2. **Every peer knows the same peers, and this replica has the lowest address.** This ensures a
    single founder, even while a DNS name is still gaining addresses.
 3. **Two surveys in a row found the same run ids** (``PeerState.run``). The answers of one survey
-   are given at different times, during which a swarm can pass from a peer that answers late to one
-   that answered early. A replica does not answer while it founds or joins, and starts a new run
-   after that or a restart. Equal runs therefore prove that all peers were without state at one
-   instant.
+   are given at different times, during which a swarm can pass from a peer that answers late to a
+   peer that answered early. A replica does not answer while it founds or joins, and it draws a new
+   run id after such an attempt or a restart. Equal run ids therefore prove that all peers were
+   without state at one instant.
 
 The protocol stores nothing, so the loss of a disk cannot violate it. The rules rely on ``peers``
 listing every replica that runs. An address is therefore forgotten only after it has been unlisted

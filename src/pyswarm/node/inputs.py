@@ -84,7 +84,8 @@ class SnapshotSaved:
 @frozen
 class KeysWrapped:
     """The disk's answer to ``WrapKeys``. ``needs_snapshot`` means that the log still uses a data
-    key that was stored unencrypted, until a snapshot replaces the entries sealed with it."""
+    key that was stored unencrypted, and will use it until a snapshot replaces the entries sealed
+    with that key."""
 
     needs_snapshot: bool
 

@@ -28,8 +28,8 @@ STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``Sto
 STOPPED = "the node was stopped"
 
 HAND_OVER_S = 1.0
-"""How long a node waits for the answer to its announcement, and a leader for its successor, once
-its tasks have ended."""
+"""How long a node waits for the answer to its announcement, and how long a leader waits for its
+successor, counted from when the node's tasks have ended."""
 
 RETRY_S = 0.05  # the pause before an announcement is repeated, as during an election
 

@@ -2,9 +2,9 @@
 entry.
 
 To *decide* a turn, the leader runs each waiting request on the store, in its own savepoint, and
-then the reconcilers until none of them writes any more. When the entry is committed, the leader
-*installs* the transaction and answers every caller. Readers see only committed state, so a turn
-that never commits leaves no trace.
+then runs the reconcilers until none of them writes anything. When the entry is committed, the
+leader *installs* the transaction and answers every caller. Readers see only committed state, so a
+turn that never commits leaves no trace.
 
 An entry holds only the net change of each object. So that watches see every acknowledged change, a
 turn ends before a second request writes the same object.
@@ -29,8 +29,9 @@ from pyswarm.store import Store, Transaction
 from pyswarm.store.transaction import Savepoint
 
 TURN_BYTES_MAX = 1024 * 1024
-"""The budget of a turn's requests, and that of its reconcilers; the last write may exceed it. An
-entry is encrypted, sent and synced as a whole, and delays all entries after it."""
+"""The budget in bytes of a turn's requests. The reconcilers have a separate budget of the same
+size. The last write may exceed a budget. An entry is encrypted, sent and synced as a whole, and
+delays all entries after it."""
 
 RECONCILED_BYTES_MAX = 4 * 1024 * 1024
 """The reconcilers wait for the next turn if the requests wrote this much, so that the entry has
@@ -57,7 +58,7 @@ class Work:
     request_id: str = ""
     """If set, a retry with the same id gets the recorded outcome instead of a second run."""
     size: int = 0
-    """Payload bytes that it adds to the entry."""
+    """Payload bytes that this work adds to the entry."""
     caller: Caller | None = None
     call_id: str = ""
     wants_current: bool = False
@@ -82,7 +83,7 @@ class Turn:
 def run_requests(
     store: Store, tx: Transaction, works: Sequence[Work]
 ) -> Generator[None, None, list[WorkResult]]:
-    """Run ``works`` in order until the turn is full; return the answers of those that ran.
+    """Run ``works`` in order until the turn is full; return the answers of the works that ran.
 
     Large requests pause occasionally; ``store`` must not change until the turn is decided.
     """
@@ -104,7 +105,7 @@ def run_requests(
                 acknowledged |= written
         size = tx.size
         if answers and size > REQUEST_BYTES.maximum:
-            tx.rollback(savepoint)  # it fits into a turn of its own
+            tx.rollback(savepoint)  # the request is deferred, and will fit into a turn of its own
             break
         answers.append(answer)
         if size >= TURN_BYTES_MAX:
@@ -135,7 +136,8 @@ def _run(
         tx.rollback(savepoint)
         value, error = None, invalid_string(invalid)
     except Exception as bug:
-        # A bug in one request: nothing of it is written, not even its record; the others continue.
+        # A bug in one request: nothing of it is written, not even its record. The other requests
+        # continue.
         tx.rollback(savepoint)
         return WorkResult(work, None, internal_error(bug))
     finally:

@@ -1,8 +1,8 @@
 """Detects updates whose order would keep them from ever finishing.
 
-With start-first, a slot's new task runs beside the old one until that stops. If both publish the
-same fixed port on the host, the new task needs a node without an old one. Without such a node the
-two tasks wait for each other: the user needs stop-first.
+With start-first, a slot's new task runs beside the old task until the new task is running. If both
+tasks publish the same fixed port on the host, the new task needs a node that has no old task.
+Without such a node the two tasks wait for each other forever, so the user must choose stop-first.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from pyswarm.store import Reader
 
 def check_update_order(view: Reader, service: Service, spec: ServiceSpec) -> None:
     """Refuse (``FailedPrecondition``) the update of ``service`` to ``spec`` if it would never
-    finish, or if the automatic rollback after its failure would not."""
+    finish, or if the automatic rollback after its failure would never finish."""
     _check(view, service, spec, spec.update, "update")
     if spec.update is not None and spec.update.failure_action is FailureAction.ROLLBACK:
         _check(view, service, spec, service.spec.rollback, "rollback")
 
 
 def check_rollback_order(view: Reader, service: Service, spec: ServiceSpec) -> None:
-    """Refuse a manual rollback to ``spec`` in the same way."""
+    """Refuse a manual rollback to ``spec`` if it would never finish."""
     _check(view, service, spec, spec.rollback, "rollback")
 
 
@@ -57,7 +57,8 @@ def _check(
 
 
 def _is_stuck(view: Reader, service: Service) -> bool:
-    """Return whether every node that can run a task of the service already runs one."""
+    """Return whether every node that can run a task of the service already runs one of its
+    tasks."""
     occupied_nodes = {t.node_id: None for t in view.tasks_of_service(service.id) if is_wanted(t)}
     if not occupied_nodes:
         return False

@@ -72,8 +72,8 @@ def _fixed_fields_changed(old: VolumeSpec, new: VolumeSpec) -> Iterator[str]:
 
 def remove_volume(tx: Transaction, request: RemoveVolume, context: Context) -> None:
     """Delete a volume at once with ``force``, or if its plug-in never created it. Otherwise mark
-    it, to be deleted after the plug-in has done so. Raises ``FailedPrecondition`` while it is in
-    use."""
+    it, so that the object is deleted after the plug-in has deleted the volume. Raises
+    ``FailedPrecondition`` while the volume is in use."""
     volume: Volume = tx.need("volume", request.id)
     because = Reason("remove-volume", (volume.spec.name,))
     if not request.force and (volume.publish or _is_used(tx, volume)):

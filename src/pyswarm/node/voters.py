@@ -1,4 +1,4 @@
-"""Decides which replicas of ``Cluster.form`` vote, and which dead ones are removed.
+"""Decides which replicas of ``Cluster.form`` vote, and which dead replicas are removed.
 
 Every replica is a manager with a copy of the state. ``managers`` of them vote, and the others are
 *spares*: Raft learners that can take a vote at once. Each replica reports its policy
@@ -6,15 +6,16 @@ Every replica is a manager with a copy of the state. ``managers`` of them vote, 
 
 1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
    replica that keeps failing moves no further votes.
-2. A spare that has caught up is promoted while too few voters remain, not counting those that have
+2. A spare that has caught up is promoted while too few voters remain, not counting voters that have
    failed or are stopping.
 3. A voter that is stopping is demoted once a spare has been promoted in its place. If it is
    elastic, it is also demoted without a spare, unless all voters are stopping.
 4. Surplus voters are demoted.
 5. An elastic replica that stays down is removed.
 
-No change is proposed unless the members that answer at this moment are a majority after it. A
-manager without a policy, such as one that joined with a token, always keeps its vote.
+No change is proposed unless the members that answer at this moment would be a majority after the
+change. A manager without a policy, such as a manager that joined with a token, always keeps its
+vote.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ REPLACE_AFTER_S = 5.0
 """A voter that is silent for this long has failed. A restart or a pause is usually shorter."""
 
 HAND_OVER_VOTE_S = 4.0
-"""How long a stopping replica waits to hand over its vote; platforms allow at least 10 s."""
+"""How long a stopping replica waits to hand over its vote; container platforms allow a process at
+least 10 s to stop."""
 
 
 def may_vote(node: Node) -> bool:
@@ -47,7 +49,8 @@ def may_vote(node: Node) -> bool:
 def wanted_voters(nodes: Iterable[Node]) -> int | None:
     """Return the number of voters to keep, or None if no replica is running.
 
-    The highest value counts, so the number changes only once during a rolling restart.
+    The highest ``managers`` setting of any running replica applies, so the number changes only once
+    during a rolling restart.
     """
     policies = (replica_policy(node.description) for node in nodes if not has_stopped(node))
     return max((policy.managers for policy in policies if policy is not None), default=None)
@@ -182,7 +185,8 @@ def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
     for member in members:
         node, policy = member.node, member.policy
         if member.has_failed and policy is not None and policy.is_elastic:
-            # The store remembers the time across leaders, which may change with every deployment.
+            # The store keeps the time at which the node went down, so it survives changes of
+            # leader. The leader may change with every deployment.
             is_down = node.state is NodeState.DOWN and has_stopped(node)
             if (now - node.down_at if is_down else member.silent_s) >= policy.remove_after_s:
                 dead.append(node)

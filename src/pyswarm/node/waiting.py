@@ -1,9 +1,9 @@
 """Decides whether unplaced tasks will be placed eventually, or only after a user changes something.
 
-A task is unplaced while it lacks an address (NEW) or a node (PENDING). It may still get one without
-intervention, from a task that is *leaving*: one that is being stopped, belongs to a job, or is
-about to be replaced by an update or a rebalance. All code that waits for tasks uses this module, so
-that no wait gives up too early or hangs without a reason.
+A task is unplaced while it lacks an address (NEW) or a node (PENDING). It may still get what it
+lacks without intervention, from a task that is *leaving*, which means a task that is being stopped,
+belongs to a job, or is about to be replaced by an update or a rebalance. All code that waits for
+tasks uses this module, so that no wait gives up too early or hangs without a reason.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class _LeavingTasks:
     def __call__(self, task: Task) -> bool:
         view = self._view
         if has_stopped(task, view):
-            return False  # it holds nothing, or its node is down and cannot release it
+            return False  # the task holds nothing, or its node is down and cannot release anything
         if task.desired_state > TaskState.RUNNING or task.move_to:
             return True
         service = view.service(task.service_id)

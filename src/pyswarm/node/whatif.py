@@ -69,7 +69,7 @@ class _Nodes:
 @exported_by("pyswarm")
 @attrs.frozen(init=False)
 class Drain(_Nodes):
-    """The hypothesis that these nodes are drained: ``Drain("node-2", "node-3")``, or all that
+    """The hypothesis that these nodes are drained: ``Drain("node-2", "node-3")``, or all nodes that
     satisfy constraints: ``Drain(where="node.labels.rack==3")``."""
 
 
@@ -115,7 +115,7 @@ class Scale:
     service: str
     """The service's name."""
     replicas: int
-    """Its new number of replicas."""
+    """The service's new number of replicas."""
 
 
 @exported_by("pyswarm")
@@ -140,8 +140,8 @@ def hypotheses(
     scale: Mapping[str, int] | None = None,
     remove: str | Sequence[str] = (),
 ) -> tuple[Hypothesis, ...]:
-    """Return all changes as one tuple, those given as keywords last. ``drain`` and ``lose`` take
-    names of nodes or constraints."""
+    """Return all changes as one tuple, with the changes from keyword arguments last. ``drain`` and
+    ``lose`` take names of nodes or constraints."""
     is_iterable = isinstance(change, Iterable) and not isinstance(change, str)
     given: Any = change if is_iterable else [change]  # a string is refused later
     all_changes: list[Any] = list(given)
@@ -177,8 +177,8 @@ class WhatIf(Serializable):
     leaving: tuple[Task, ...] = ()
     """The tasks that would continue until their successors run elsewhere."""
     missing: Mapping[str, int] = attrs.field(default=FrozenDict(), metadata=since(3))
-    """How many tasks each incomplete service would lack, by name. This includes tasks that wait
-    already, and those that their restart policy would not replace."""
+    """How many tasks each incomplete service would lack, by name. This includes tasks that are
+    already waiting, and ended tasks that their restart policy would not replace."""
     unfinished_updates: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(3))
     """Where each update that would not complete is stuck or paused, by service name."""
 
@@ -238,8 +238,9 @@ class WhatIf(Serializable):
 
 
 class Prediction:
-    """A what-if query in progress. The constructor makes ``changes`` (in order, as one) on a copy
-    of ``store`` at cluster time ``now``, and :meth:`settle_in_steps` follows their consequences.
+    """A what-if query in progress. The constructor applies ``changes`` in order, in one turn, on a
+    copy of ``store`` at cluster time ``now``, and :meth:`settle_in_steps` follows their
+    consequences.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers first run on the
     copy without the changes. This fills in state that the engine does not report, such as the
@@ -276,7 +277,7 @@ class Prediction:
         self._warning = quorum_warning(preview.store.nodes()) if loses_nodes else ""
 
     def settle_in_steps(self) -> Iterator[None]:
-        """Run the turns that follow, and pause before each one."""
+        """Run the turns that follow, and pause before each turn."""
         return self._preview.settle_in_steps()
 
     def result(self) -> WhatIf:
@@ -306,8 +307,8 @@ def what_if(
     is_own: bool = True,
     admission: Admission = Admission(),
 ) -> WhatIf:
-    """Return only the immediate effects of a :class:`Prediction`: those of its first turn. A task
-    that waits only until others have stopped counts as placed."""
+    """Return only the immediate effects of a :class:`Prediction`: the effects of its first turn. A
+    task that waits only until other tasks have stopped counts as placed."""
     prediction = Prediction(
         store, changes, now, rng, make_scheduler, is_own=is_own, admission=admission
     )
@@ -316,7 +317,7 @@ def what_if(
         return immediate
     ids = {assignment.task.id: None for assignment in immediate.placement.assignments}
     ids |= {pending.task.id: None for pending in immediate.unmet}
-    # Runs one turn, because the generator yields before each.
+    # This runs one turn, because the generator yields before each turn.
     list(islice(prediction.settle_in_steps(), 2))
     plan = prediction.result().placement
     tasks = [assignment.task for assignment in plan.assignments] + [
@@ -373,7 +374,7 @@ def _apply_hypothesis(
 
 
 def _selected_nodes(tx: Transaction, change: Drain | Lose) -> list[Node]:
-    """Return the nodes that are named, and those that satisfy all of ``where``."""
+    """Return the nodes that are named, and the nodes that satisfy all constraints in ``where``."""
     selected: dict[str, Node] = {}
     for reference in change.nodes:
         node = find(tx, "node", reference)

@@ -2,7 +2,7 @@
 
 ``node`` connects the pure :class:`~pyswarm.node.NodeMachine` to a disk, a network and an executor,
 and ``driver`` runs it. ``bootstrap`` and ``recovery`` prepare a node, and ``tls`` connects it to
-others.
+other nodes.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 
 A *hot* backup is written from a running manager's memory: one snapshot of the store, the few
 entries that follow it, the node's state records, and new data keys, wrapped by the swarm's unlock
-key while autolock is on. A *cold* backup is a copy of the directory of a stopped manager. In both,
-``backup.json`` is written last. It lists every file with its size and SHA-256, and ends with its
-own checksum; a directory without it is not a (complete) backup.
+key while autolock is on. A *cold* backup is a copy of the directory of a stopped manager. In both
+kinds, ``backup.json`` is written last. It lists every file with its size and SHA-256, and ends with
+its own checksum; a directory without it is not a (complete) backup.
 
 All functions here block, so a running node calls them in a thread.
 """
@@ -208,7 +208,8 @@ def _write_manifest(
 
 
 def _checksum(fields: Mapping[str, Any]) -> str:
-    """Return the checksum of the other fields of ``backup.json``."""
+    """Return the checksum of the fields of ``backup.json``, which must not include the checksum
+    itself."""
     return hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()
 
 

@@ -1,4 +1,5 @@
-"""The description of a backup. Clients load this without the rest of the runtime."""
+"""The description of a backup. It has its own module so that clients can import it without the rest
+of the runtime."""
 
 from __future__ import annotations
 
@@ -24,9 +25,9 @@ class Backup(Serializable):
     taken_at: float
     """Seconds since the epoch."""
     node_id: str
-    """The manager that wrote it."""
+    """The id of the manager that wrote the backup."""
     swarm_id: str
-    """The id of its swarm."""
+    """The id of the manager's swarm."""
     locked: bool
     """Whether opening the backup needs the unlock key that was valid when it was taken."""
     files: Mapping[str, tuple[int, str]] = attrs.field(repr=False)

@@ -1,8 +1,8 @@
-"""Prepares a node: for a new swarm, to join one, or to restart from its directory.
+"""Prepares a node to found a new swarm, to join a swarm, or to restart from its directory.
 
 Everything that must not be reproducible (keys, tokens, the node's random seed) comes from the
-system's entropy here; the machine gets it as values. In virtual time, seeds are reproducible but
-keys are not.
+system's entropy here; the machine only receives the resulting values. In virtual time, seeds are
+reproducible but keys are not.
 """
 
 from __future__ import annotations
@@ -75,12 +75,13 @@ from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory, Storage
 
 StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
-"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
+"""Where a node's state is kept: a directory on disk, or an in-memory directory that outlives the
+node."""
 
 SEED_BYTES = 16
 
-JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
-# How long one manager may take to answer before the next one is asked.
+JOIN_TIMEOUT_S = 20.0  # the timeout for the whole join, the same as Docker's
+# How long one manager may take to answer before the next manager is asked.
 JOIN_RESPONSE_TIMEOUT_S = 3.0
 JOIN_PAUSE_S = 0.2  # the interval between two rounds through all managers
 ALREADY_IN_SWARM = (
@@ -275,7 +276,7 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
 
 
 def _reserve_address(settings: Settings, preferred: str | None = None) -> Location:
-    """Reserve the node's address in the network: the requested one, or a free one."""
+    """Reserve the node's address in the network: the requested address, or else a free address."""
     return reserve_address(
         settings.network, settings.listen_addr, settings.advertise_addr, preferred
     )
@@ -475,10 +476,10 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
 async def ask_to_join(
     network: Network, addr: str, remotes: Sequence[str], request: JoinRequest
 ) -> JoinReply:
-    """Send the token to one manager after another until one answers.
+    """Send the token to one manager after another until a manager answers.
 
     Raises the manager's refusal, or ``Unavailable`` if none answered. Each attempt has the same
-    request id, so a repeated one finds the node that the first one created.
+    request id, so a retry finds the node that the first attempt created.
     """
     send, answers = trio.open_memory_channel[JoinReply](16)
     trio_token = trio.lowlevel.current_trio_token()
@@ -525,7 +526,8 @@ def reopen(settings: Settings, how: ReopenOptions) -> Prepare:
 
     async def prepare() -> PreparedNode:
         check_not_backup(settings.state_dir)
-        if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
+        # Checked first, because open_disk would create the directory.
+        if isinstance(settings.state_dir, (str, os.PathLike)):
             check_has_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
         disk, recovered = await reopen_disk(settings.state, how)
         async with _CloseOnError(disk) as closing:
@@ -550,7 +552,7 @@ def reopen(settings: Settings, how: ReopenOptions) -> Prepare:
 async def reopen_disk(
     state_dir: StateDir | Storage | None, options: ReopenOptions
 ) -> tuple[Disk, RecoveredState]:
-    """Open the disk. A directory is read in a thread, because a large one takes seconds."""
+    """Open the disk. A directory is read in a thread, because a large directory takes seconds."""
     read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
     if isinstance(state_dir, MemoryDirectory | None):
         return read()
@@ -567,7 +569,8 @@ def check_has_node(state_dir: StateDir, has_node: bool) -> None:
 
 
 def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Prepare:
-    """Restart the node of the state directory, or create a new swarm if it holds none."""
+    """Restart the node of the state directory, or create a new swarm if the directory holds no
+    node."""
     check_has_state(settings.state)
 
     async def prepare() -> PreparedNode:
@@ -596,9 +599,9 @@ async def resume(settings: Settings, disk: Disk, recovered: RecoveredState) -> P
 def _with_former_addresses(
     settings: Settings, disk: Disk, record: NodeRecord, *, may_move: bool = False
 ) -> Settings:
-    """Return the settings for a restart. Without ``listen_addr``, a node that used TLS does so
-    again, and any address that was not given defaults to that of its last run. With port 0, a
-    manager that cannot move gets the port that was picked for it before."""
+    """Return the settings for a restart. Without ``listen_addr``, a node that used TLS uses TLS
+    again, and any address that was not given defaults to its value in the node's last run. With
+    port 0, a manager that cannot move gets the port that was picked for it before."""
     network = settings.network
     if isinstance(network, DefaultNetwork) and disk.certificates.load() is not None:
         network = TlsNetwork()

@@ -1,6 +1,6 @@
 """Remembers how much of a manager's log is committed, for a restart without a quorum.
 
-Raft does not store its commit index, because the next leader reports it. Until there is one, a
+Raft does not store its commit index, because the next leader reports it. Until there is a leader, a
 restarted manager would know only its last snapshot, and stale reads would return that old state.
 The hint may be out of date or missing: it only decides how much is applied before a leader is
 known.
@@ -18,7 +18,8 @@ from pyswarm.runtime.node_disk import Disk
 RECORD = "committed"
 
 SAVE_EVERY_S = 1.0
-"""Each save costs an extra sync. The hint of a manager that is killed is at most this old."""
+"""The interval between saves of the hint, each of which costs an extra sync. The hint of a manager
+that is killed is at most this old."""
 
 REPLAY_POLL_S = 0.01
 
@@ -39,7 +40,7 @@ async def save_commit_hints(node: RunningNode, disk: Disk) -> None:
         if manager is None or node.halted is not None:
             return False
         replica = manager.replica
-        # The only voter elects itself as soon as it starts.
+        # The only voter needs no hint, because it elects itself as soon as it starts.
         if replica.configuration.voters == (replica.id,) or replica.committed_position == saved:
             return False
         saved = replica.committed_position
@@ -57,7 +58,7 @@ async def save_commit_hints(node: RunningNode, disk: Disk) -> None:
 
 async def wait_replayed(node: RunningNode) -> None:
     """Wait until the store contains every entry that this manager knows to be committed without
-    contacting the others."""
+    contacting other managers."""
     while (manager := node.machine.manager) is not None and node.halted is None:
         replica = manager.replica
         can_elect_itself = replica.configuration.voters == (replica.id,) and not manager.disk_error

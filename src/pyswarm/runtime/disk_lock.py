@@ -1,6 +1,6 @@
 """Autolock on disk: wraps the directory's keys with the swarm's unlock key.
 
-The machine supplies the key in a ``WrapKeys`` effect, and a newer effect replaces an older one.
+The machine supplies the key in a ``WrapKeys`` effect, and a newer effect replaces an older effect.
 While the disk is full, wrapping is retried. A node that stops makes a last attempt, because a user
 who sees a new unlock key may stop the node at once, and the disk must then be locked with that key.
 """

@@ -1,9 +1,10 @@
 """The driver, which steps a machine with inputs and time, and carries out the effects.
 
 Any thread may put inputs into the inbox. The driver takes them out in order (``gather`` may combine
-several into one), steps the machine, and hands each effect to ``perform``, which must not wait.
-With an empty inbox it sleeps until the next input or the machine's next deadline. While it sleeps,
-:meth:`Driver.act` steps the machine in the caller's task: a task switch costs more than many steps.
+several inputs into one), steps the machine, and hands each effect to ``perform``, which must not
+wait. With an empty inbox it sleeps until the next input or the machine's next deadline. While it
+sleeps, :meth:`Driver.act` steps the machine in the caller's task, because a task switch costs more
+than many steps.
 
 The swarm may share its program's loop, and a busy loop delays heartbeats. So the driver measures
 how late it wakes and reports it (``on_lag``).
@@ -34,8 +35,9 @@ EFFECTS_AT_ONCE = 32
 reading the clock in between."""
 
 STEP_S = 1e-4
-"""With a simulated clock, the minimum time until a machine is woken again. Real steps take time.
-Without this, a deadline that stays due after a step would stop the clock for ever."""
+"""With a simulated clock, the minimum time until a machine is woken again. It stands for the time
+that a real step takes. Without it, a deadline that stays due after a step would stop the clock
+forever."""
 
 TIMER_NEAR_S = 0.005
 """A timer that would fire too early is postponed only if it is due within this time. A more distant
@@ -73,7 +75,7 @@ class Driver:
         self._next_deadline: float | None = None
         """The machine's next deadline, as of the last step; None if there is none."""
         self._timer = trio.CancelScope()
-        """Ends the driver's sleep at ``_timer_at``: at the next deadline, or before it."""
+        """Ends the driver's sleep at ``_timer_at``: which is at or before the next deadline."""
         self._timer_at = inf
         self._is_stepping = False
         self._is_postponed = False
@@ -163,7 +165,7 @@ class Driver:
 
     def _run_batch(self) -> None:
         """Handle a batch of inputs, then a deadline that is due. After a long batch, the deadline
-        waits for the next call, but never twice in a row."""
+        is postponed to the next call, but it is never postponed twice in a row."""
         until = self._clock.monotonic() + BATCH_MAX_S
         if self._effects:
             self._perform_until(until)
@@ -249,7 +251,8 @@ class VirtualDriver(Driver):
             self._run_pending()
 
     def _run_pending(self) -> None:
-        """Handle all inputs and a deadline that is due, then set the timer for the next one."""
+        """Handle all inputs and a deadline that is due, then set the timer for the next
+        deadline."""
         clock, inbox = self._virtual, self._inbox
         self._is_stepping = True
         try:

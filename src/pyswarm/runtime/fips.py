@@ -14,7 +14,7 @@ from pyswarm.model import NodeDescription, Swarm
 
 
 class FipsRequired(FailedPrecondition):
-    """The swarm accepts only nodes in FIPS mode, and this one is not."""
+    """The swarm accepts only nodes in FIPS mode, and this node is not in FIPS mode."""
 
 
 def check_fips(token: str, description: NodeDescription) -> None:

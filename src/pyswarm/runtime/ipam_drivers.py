@@ -25,8 +25,8 @@ from pyswarm.orchestrator.address_usage import DEFAULT_IPAM, awaits_subnets
 from pyswarm.runtime.node import RunningNode
 
 CALL_SECONDS_MAX = 15.0
-"""This is shorter than the timeout of a request, so that ``networks.create`` can report a driver
-that hangs."""
+"""The timeout of one call of a driver. It is shorter than the timeout of a request, so that
+``networks.create`` can report a driver that hangs."""
 RETRY_FIRST_S, RETRY_MAX_S = 1.0, 60.0
 CALLS_MAX = 8  # concurrent calls, limited so that a large stack does not flood the driver
 SCAN_PAUSE_S = 0.05  # a busy leader reads the list of networks no more often than this
@@ -55,7 +55,7 @@ class IpamDrivers:
     def __init__(self, node: RunningNode, drivers: Mapping[str, IpamDriver]) -> None:
         self._node = node
         self._drivers = drivers
-        self._busy: set[str] = set()  # network ids; a network has one call at a time
+        self._busy: set[str] = set()  # the ids of the networks that have a call in progress
         self._limit = trio.CapacityLimiter(CALLS_MAX)
 
     async def run(self) -> None:
@@ -123,7 +123,8 @@ class IpamDrivers:
             try:
                 await self._node.request(AssignSubnets(network_id, error=text))
             except NotFound:
-                # The network is gone, and another leader may have released it before this call.
+                # The network was removed. Another leader may have asked the driver to release its
+                # subnets before this allocation finished, so release them again.
                 with suppress(SwarmError):
                     await self._call(driver.release, network_id)
             else:

@@ -47,8 +47,8 @@ class Location:
     async def load_credentials(
         self, disk: Disk, record: NodeRecord, log: RecoveredLog | None
     ) -> None:
-        """Load the credentials from the node's disk. A manager replaces expired ones at once; other
-        nodes do so when they reach a manager.
+        """Load the credentials from the node's disk. A manager replaces expired credentials at
+        once; other nodes replace them when they reach a manager.
 
         Raises ``CertificateExpired``, ``ForeignCertificate``, and ``FailedPrecondition`` if there
         are no credentials.
@@ -107,7 +107,7 @@ class Location:
 
 @attrs.frozen
 class FormerAddresses:
-    """The addresses for a restart; None leaves one to its default."""
+    """The addresses for a restart; None means the default for that address."""
 
     listen: str | None = None
     advertise: str | None = None
@@ -163,12 +163,12 @@ MOVED_HINT = (
 
 
 class ManagerMoved(FailedPrecondition):
-    """A manager was started at another address than its log records."""
+    """A manager was started at an address that differs from the address in its log."""
 
 
 def check_not_moved(location: Location, known_addr: str) -> None:
-    """Raise ``ManagerMoved`` unless a manager has the address at which the others know it. Workers
-    may return at any address: their next session announces it.
+    """Raise ``ManagerMoved`` unless a manager has the address at which the other nodes know it.
+    Workers may return at any address: their next session announces the new address.
     """
     if isinstance(location.network, NodeNetwork) and location.addr != known_addr:
         raise ManagerMoved(
@@ -178,16 +178,16 @@ def check_not_moved(location: Location, known_addr: str) -> None:
 
 
 def preferred_address(network: Network, record: NodeRecord, listen: str | None) -> str:
-    """Return the former address of a node that restarts without an advertised one.
+    """Return the former address of a node that restarts without an ``advertise_addr``.
 
-    If the host no longer has that address, a worker takes the host's new one. A manager keeps the
-    one in its log, since it may be behind a NAT, and logs a warning that explains what to do
-    otherwise.
+    If the host no longer has that address, a worker takes the host's new address. A manager keeps
+    the address in its log, since it may be behind a NAT, and logs a warning that explains what to
+    do if it is not.
     """
     if not isinstance(network, TlsNetwork) or addresses.is_local_address(record.addr):
         return record.addr
     if listen is not None and not addresses.listen_address(listen).is_any:
-        return record.addr  # the listening address determines it
+        return record.addr  # the listening address determines the advertised address
     if not record.member_id:
         return addresses.moved_address(record.addr)
     log_event(
@@ -206,8 +206,8 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
 def reserve_address(
     network: Network, listen: str | None, advertise: str | None, preferred: str | None = None
 ) -> Location:
-    """Reserve the requested address, or else the node's previous one (``preferred``), or else any
-    free one."""
+    """Reserve the requested address, or else the node's previous address (``preferred``), or else
+    any free address."""
     if isinstance(network, TlsNetwork):
         node_network = network.for_node(listen, advertise, preferred)
         return Location(node_network, node_network.advertised)
@@ -219,8 +219,8 @@ def reserve_address(
 async def first_credentials(
     location: Location, swarm: Swarm, identity: Identity
 ) -> Credentials | None:
-    """Return the credentials of a swarm's first node. It signs them itself, unless the authority is
-    external."""
+    """Return the credentials of a swarm's first node. The node signs its own certificate, unless
+    the certificate authority is external."""
     if not isinstance(location.network, NodeNetwork):
         return None
     key, csr = joining.new_key_and_csr()

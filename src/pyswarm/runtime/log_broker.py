@@ -27,7 +27,7 @@ from pyswarm.runtime.tls import wire
 # The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
 BATCH_LINES_MAX = 256
 BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
-POLL_S = 5.0  # how long a node waits for lines before it answers without any
+POLL_S = 5.0  # how long a node waits for lines before it answers with an empty batch
 RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time, the request was lost or the node is gone
 ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
 IDLE_S = 30.0  # a node stops reading a log after this long without a further request
@@ -101,8 +101,8 @@ class Broker:
         self._node = node
         self._nursery = nursery
         self._token = trio.lowlevel.current_trio_token()
-        # Numbers do not start at 1, so that a restarted node cannot mistake old answers for its
-        # own.
+        # Request numbers start at a random value, so that a restarted node cannot mistake answers
+        # to its previous run for answers to this run.
         self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
         for kind in (*self.questions, self.answers):
             node.message_handlers[kind] = self._on_message
@@ -121,7 +121,7 @@ class Broker:
 
 
 class LogBroker(Broker):
-    """Sends the logs of this node's tasks, and fetches those of other nodes."""
+    """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
 
     questions: ClassVar[tuple[type, ...]] = (LogsRequest, LogsCancel)
     answers = LogsResponse
@@ -204,7 +204,7 @@ class LogBroker(Broker):
     # -- fetching
 
     async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
-        """Call ``await put(lines)`` for every batch, from this node or from the one at ``addr``.
+        """Call ``await put(lines)`` for every batch, from this node or from the node at ``addr``.
 
         Raises ``Unavailable`` if that node does not answer, and the errors of its executor.
         """
@@ -258,7 +258,8 @@ class _Batches:
         self.error: SwarmError | None = None  # the executor's error, which ended the log
 
     async def take(self) -> Lines | None:
-        """Return the waiting lines, at least one; None at the end."""
+        """Wait for at least one line, and return the available lines; None at the end of the
+        log."""
         try:
             lines = [await self._receive.receive()]
         except trio.EndOfChannel:

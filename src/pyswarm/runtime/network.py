@@ -2,8 +2,8 @@
 
 A network delivers messages and authenticates their sender. Messages are immutable values, which may
 be lost, delayed or duplicated, but never changed. :class:`MemoryNetwork` connects the nodes of one
-process, also across the trio loops of different threads. Tests of failures can partition and heal
-it. A transport that leaves the process converts messages with :mod:`.codec`.
+process, also across the trio loops of different threads. Failure tests can partition and heal it. A
+transport between processes converts messages with :mod:`.codec`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class TransportEndpoint(Protocol):
 
     def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Hand ``message`` to the network; return False if no node is at ``addr``. With a
-        ``node_id`` only that node gets it, even if another one listens at ``addr``."""
+        ``node_id`` only that node gets it, even if another node listens at ``addr``."""
         ...
 
     def serving(self, on_broken: OnBroken) -> AbstractAsyncContextManager[None]:
@@ -69,8 +69,9 @@ Endpoint = TransportEndpoint
 class MemoryNetwork:
     """Connects the nodes of one process, without sockets.
 
-    A sender's identity is the one that its own machine states. Safe to use from several threads.
-    ``cut(a, b)`` drops every message between two addresses until ``heal``.
+    A sender's identity is not verified: it is whatever the sender's machine reports. The network is
+    safe to use from several threads. ``cut(a, b)`` drops every message between two addresses until
+    ``heal`` is called.
     """
 
     def __init__(self) -> None:
@@ -138,8 +139,8 @@ class MemoryNetwork:
 
 
 class DefaultNetwork(MemoryNetwork):
-    """The network of a node that was started without one, and therefore has no peers. On a restart,
-    it may be replaced by the network of the previous run."""
+    """The network of a node that was started without a ``network`` argument, and therefore has no
+    peers. On a restart, it may be replaced by the network of the previous run."""
 
 
 class MemoryEndpoint:

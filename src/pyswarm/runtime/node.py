@@ -93,7 +93,7 @@ from pyswarm.store import Commit, Store
 from pyswarm.store.records import keeps_records
 
 REQUEST_TIMEOUT_S = 20.0
-"""The default timeout of a request: Docker's own limit."""
+"""The default timeout of a request: the same as Docker's."""
 
 RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 0.5
@@ -108,7 +108,8 @@ INLINE_CALLS_MAX_S = 0.005
 run."""
 
 GONE_REASONS, CRASHED = ("left", "removed"), "crashed"
-"""Reasons of :class:`Halted`: the node left the swarm for good, or stopped as if it was killed."""
+"""Values of ``Halted.reason``. ``GONE_REASONS`` mean that the node has left the swarm permanently,
+and ``CRASHED`` means that it stopped as if it had been killed."""
 
 STOP_SLACK_S = 5.0
 """The extra time that a stopping node gets, beyond the longest grace period of its tasks."""
@@ -248,7 +249,7 @@ class RunningNode:
         """Send a request to the current leader and return its result.
 
         Retries share a request id, so the request is applied once. While there is no leader, this
-        method retries with back-off as long as enough managers are reachable to elect one.
+        method retries with back-off as long as enough managers are reachable to elect a leader.
         Otherwise, or at the timeout, it raises the last error. That error has the outcome
         ``"unknown"`` if any attempt may have been applied.
         """
@@ -289,7 +290,8 @@ class RunningNode:
 
     async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        started = self.clock.realtime()  # unlike the monotonic clock, it counts a suspend
+        # Unlike the monotonic clock, this includes the time in suspend.
+        started = self.clock.realtime()
         remaining, retries, is_in_doubt = timeout_s, 0, False
         while True:
             is_sent, term = False, self._committed_term()
@@ -416,8 +418,8 @@ class RunningNode:
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
             # Raft messages and forwarded requests delay a waiting caller, so they are handled
             # inline, without a switch to the driver's task. Bursts of requests are queued instead,
-            # so that they can share a turn. So is everything on an in-memory network, where the
-            # sender is another node in the middle of its own step.
+            # so that they can share a turn. All messages on an in-memory network are queued too,
+            # because there the sender is another node in the middle of its own step.
             kind = type(message)
             is_urgent = self._is_over_sockets and (
                 kind is RaftPacket
@@ -605,7 +607,8 @@ class RunningNode:
                 self._on_halted(Halted("cancelled"))
 
     async def _hand_over_tasks(self, executor: Any, *, is_lasting: bool) -> None:
-        """Inform an executor whose tasks survive their node which of them belong to this node."""
+        """If the executor's tasks can outlive their node, tell the executor which tasks belong to
+        this node."""
         if isinstance(executor, OutlivesNodes):
             tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
             await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)

@@ -48,7 +48,7 @@ Done = Callable[[BaseException | None], None]
 
 @attrs.frozen
 class RecoveredState:
-    """The contents of a disk at opening. ``record`` is None if no node ever used it."""
+    """The contents of a disk at opening. ``record`` is None if no node ever used the disk."""
 
     record: NodeRecord | None = None
     log: RecoveredLog | None = None
@@ -136,7 +136,7 @@ class Disk:
     def persist(self, ready: Ready, done: Done) -> None:
         """Write a Ready's snapshot, hard state and entries, in that order, and sync.
 
-        After an error every Ready is refused until the one that failed is submitted again.
+        After an error every Ready is refused until the failed Ready is submitted again.
         """
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
@@ -204,7 +204,8 @@ class Disk:
     def save(self, name: str, data: bytes | None) -> None:
         """Store a small record under ``name``, or delete it.
 
-        A failed write is repeated with the next change, and before the log.
+        A failed write is retried with the next change of a record, and before the next write to the
+        log.
         """
         if data is None:
             self.directory.state.delete(name, self._on_state_written)
@@ -241,7 +242,8 @@ class Disk:
 
     async def aclose(self) -> None:
         """Finish queued writes and release the directory."""
-        # A first write that completes after this is treated as interrupted by a crash.
+        # Do not write the log marker any more. If the first write to the log completes after this
+        # point, it is treated as if a crash had interrupted it.
         self._has_log_marker = True
         with trio.CancelScope(shield=True):
             await self.directory.aclose()

@@ -25,7 +25,7 @@ from pyswarm.runtime.tls.forming import ask_peer
 RESOLVE_S = 5.0  # the timeout for resolving one name, equal to one attempt of the resolver
 STRAGGLER_WAIT_S = 1.0
 """How long a survey waits for the other peers once a manager has answered. DNS may still list
-replicas that are gone, and connections to those only time out."""
+replicas that are gone, and connections to such replicas only fail by timing out."""
 SURVEY_CONCURRENCY = 32  # half of the unauthenticated connections that a node accepts
 EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 
@@ -47,7 +47,7 @@ class PeerList:
         secret: str | Sequence[str],
         listen: HostPort,
     ) -> PeerList:
-        """Check the arguments. A peer's default port is that of ``listen``. Raises
+        """Check the arguments. A peer's default port is the port of ``listen``. Raises
         ``InvalidArgument``."""
         given = [peers] if isinstance(peers, str) else peers
         if not isinstance(given, Sequence) or not given:
@@ -105,8 +105,8 @@ class PeerList:
         return addrs, unresolved
 
     def own_host(self, addrs: Iterable[str]) -> str | None:
-        """Return the IP address at which the replicas at ``addrs`` would reach this one, or None if
-        they are all on the loopback interface."""
+        """Return the IP address at which the replicas at ``addrs`` would reach this replica, or
+        None if they are all on the loopback interface."""
         remote = [addr for addr in map(split, sorted(addrs)) if not is_loopback(addr)]
         if not remote or is_loopback(self.listen):
             return None
@@ -115,7 +115,7 @@ class PeerList:
         return next(filter(None, map(source_host, remote)), None)
 
     def is_own(self, addr: str) -> bool:
-        """Return whether this replica is the one that listens at ``addr``."""
+        """Return whether this replica listens at ``addr``."""
         if not self.listen.is_any:
             return addr == str(self.listen)
         return split(addr).port == self.listen.port and is_local_address(addr)
@@ -129,7 +129,8 @@ class PeerList:
     async def survey(
         self, addrs: Iterable[str], node_id: str = ""
     ) -> dict[str, PeerState | NoAnswer]:
-        """Ask the replicas at ``addrs`` for their states. ``node_id`` is this replica's own."""
+        """Ask the replicas at ``addrs`` for their states. ``node_id`` is the id of the asking
+        replica."""
         answers: dict[str, PeerState | NoAnswer] = dict.fromkeys(
             sorted(addrs), NoAnswer("unreachable", "timed out")
         )

@@ -2,9 +2,10 @@
 
 When most managers are lost permanently, the others cannot elect a leader, so no request succeeds;
 the tasks keep running. ``force_new_cluster`` turns one manager's log into the log of a swarm in
-which it is the only manager. It keeps everything on its disk: objects, tokens, secrets, and the
-workers with their tasks, which find it at the address they know. Its new epoch excludes the old
-managers, which must not be started from their old directories again.
+which it is the only manager. The new swarm keeps everything on that manager's disk: objects,
+tokens, secrets, and the workers with their tasks. The workers find the manager at the address that
+they already know. The swarm's new epoch excludes the old managers, which must not be started from
+their old directories again.
 """
 
 from __future__ import annotations

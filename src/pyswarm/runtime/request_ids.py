@@ -32,8 +32,8 @@ _current: ContextVar[RepeatableCall | None] = ContextVar("call", default=None)
 
 
 class RepeatableCall:
-    """One execution of a call. ``age`` is set if it is a repetition: the seconds since the client
-    first sent the call."""
+    """One execution of a call. ``age`` is set if the execution is a repetition. It is the number of
+    seconds since the client first sent the call."""
 
     def __init__(self, id: str, age: float | None) -> None:
         self.id = id
@@ -55,8 +55,8 @@ class RepeatableCall:
         return hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
 
     def find_earlier_requests(self, store: Store) -> None:
-        """Find the requests of the first execution in an up-to-date store. The last one may have
-        been in flight when the repetition began."""
+        """Find the requests of the first execution in an up-to-date store. The last request may
+        have been in flight when the repetition began."""
         if not self._searched and not keeps_records(store, self.age or 0.0):
             raise history_lost_error()
         for record in store.requests_after(self._searched):
@@ -89,7 +89,8 @@ class RepeatableCall:
     def is_final(self, error: SwarmError) -> bool:
         """Return whether an error of this repetition also applies to the first execution."""
         if not self._searched:
-            return isinstance(error, InvalidArgument)  # it does not depend on the swarm's state
+            # Such an error does not depend on the swarm's state.
+            return isinstance(error, InvalidArgument)
         return (
             self._has_found_requests and not self._unrepeated and not isinstance(error, Unavailable)
         )
@@ -97,7 +98,7 @@ class RepeatableCall:
 
 @contextmanager
 def repeatable(call_id: str, age: float | None = None) -> Iterator[None]:
-    """Run the block as one execution of the call ``call_id``, unless that is empty."""
+    """Run the block as one execution of the call ``call_id``, unless ``call_id`` is empty."""
     call = RepeatableCall(call_id, age)
     token = _current.set(call)
     try:

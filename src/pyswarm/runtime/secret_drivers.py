@@ -1,14 +1,14 @@
 """Secrets and configs from the program's own functions: from a vault, a key service, a file.
 
 A driver is called with a :class:`DriverRequest` and returns bytes or a string; it may be a
-coroutine function (awaited in the application's loop) or a plain one (called in a thread). The
+coroutine function (awaited in the application's loop) or a plain function (called in a thread). The
 leader's runtime calls it when a node gets its first task that needs the payload (on the leader's
 own node, for every task). So every manager needs the driver.
 
 A turn never waits for a driver: the message to the agent leaves the machine with the driver's name
 in place of the payload, and waits *here*, as do all later messages to that agent, so that they stay
 in order. If a driver fails, or takes longer than :data:`DRIVER_SECONDS_MAX`, only the tasks that
-need its payload are rejected, with the reason. Its payloads are never stored or shown.
+need its payload are rejected, with the reason. A driver's payloads are never stored or shown.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from pyswarm.store import Reader
 logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 
 DRIVER_SECONDS_MAX = 4.0
-"""This is shorter than a heartbeat period, so that an agent does not lose its session while its
-messages are held back."""
+"""The timeout of one call of a driver. It is shorter than a heartbeat period, so that an agent does
+not lose its session while its messages are held back."""
 
 _IN_ORDER = (Assignments, HeartbeatAnswer, SessionChanged, StatusRecorded)
 """Messages that an agent must get in order."""
@@ -58,9 +58,9 @@ class DriverRequest:
     name: str
     """The name of the secret or config."""
     labels: Mapping[str, str]
-    """Its labels."""
+    """The labels of the secret or config."""
     options: Mapping[str, str]
-    """Its driver options."""
+    """The driver options of the secret or config."""
     service_id: str
     """The id of the task's service."""
     service_name: str

@@ -18,8 +18,8 @@ from pyswarm.runtime.node import RunningNode
 CHECK_EVERY_S = 2.0
 
 REPORT_AFTER_S = 20.0
-"""How long a problem must last to be reported. By then the leader has marked a dead node as down,
-so that its peers need not all report that they cannot reach it."""
+"""How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
+that peer as down by then, so the other nodes do not all report that they cannot reach it."""
 
 LABEL_CHARACTERS_MAX = 500  # enough for several problems; every change is written to the log
 
@@ -33,7 +33,8 @@ class SelfCheck:
         self._since: dict[str, float] = {}  # when each current problem was first seen
 
     def labels(self, now: float) -> dict[str, str]:
-        """Return the engine labels that describe the node's faults; none if it is healthy."""
+        """Return the engine labels that describe the node's faults; an empty mapping if it is
+        healthy."""
         self._since = {problem: self._since.get(problem, now) for problem in self._problems()}
         lasting = [
             problem for problem, since in self._since.items() if now - since >= REPORT_AFTER_S
@@ -55,7 +56,8 @@ class SelfCheck:
 
 
 def own_problem(node: RunningNode) -> str:
-    """Return the fault that a node reports about itself, or that of its disk; "" without one."""
+    """Return the fault that a node reports about itself, or else the error of its disk; "" if it
+    has neither."""
     labels = node.machine.agent.description.engine_labels
     return labels.get(OUTAGE_LABEL) or labels.get(PROBLEM_LABEL) or _disk_problem(node)
 

@@ -1,4 +1,5 @@
-"""The measured usage of a task. Clients load this without the rest of the runtime."""
+"""The measured usage of a task. It has its own module so that clients can import it without the
+rest of the runtime."""
 
 from __future__ import annotations
 
@@ -18,8 +19,8 @@ class TaskUsage(Serializable):
     task_id: str
     """The task's id."""
     cpu_seconds: float = 0.0
-    """Its CPU time since it started."""
+    """The task's CPU time since it started."""
     memory_bytes: int = 0
-    """Its resident memory."""
+    """The task's resident memory."""
     processes: int = 0
-    """The number of its processes."""
+    """The number of the task's processes."""

@@ -39,7 +39,7 @@ class UsageRequest:
 @value
 @attrs.frozen(weakref_slot=False)
 class UsageResponse:
-    """A node's answer, without the tasks that do not run."""
+    """A node's answer, without the tasks that are not running."""
 
     number: int
     found: tuple[TaskUsage, ...] = ()
@@ -53,7 +53,7 @@ class _PendingRequest:
 
 
 class UsageBroker(Broker):
-    """Measures the tasks of this node, and asks other nodes for theirs."""
+    """Measures the tasks of this node, and asks other nodes for the usage of their tasks."""
 
     questions: ClassVar[tuple[type, ...]] = (UsageRequest,)
     answers = UsageResponse
@@ -99,7 +99,7 @@ class UsageBroker(Broker):
     async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
         usages = []
         for task_id in ids:
-            with suppress(SwarmError):  # it has ended
+            with suppress(SwarmError):  # the task has ended
                 stats = await self._node.bridge.executor.stats(task_id)
                 figures = (stats.cpu_seconds, stats.memory_bytes, stats.processes)
                 usages.append(TaskUsage(task_id, *figures))

@@ -25,8 +25,10 @@ class ClockRefused(FailedPrecondition):
 def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: float) -> None:
     """Raise ``ClockRefused`` if the manager's certificates are not valid at ``ours``.
 
-    They are ``leaf`` (DER), which the manager at ``remote`` presents, ``root`` (PEM), and the one
-    that it is about to issue. Times are epoch seconds; ``theirs`` is 0 if it is not known.
+    Three certificates are checked: ``leaf`` (DER), which the manager at ``remote`` presents,
+    ``root`` (PEM), and the certificate that the manager is about to issue. ``ours`` is this node's
+    time and ``theirs`` is the manager's time, in seconds since the epoch; ``theirs`` is 0 if it is
+    not known.
     """
     with parse_errors("the manager's certificate"):
         certificates = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]

@@ -1,8 +1,9 @@
 """One TLS connection between two nodes, used in both directions.
 
-It has three tasks. The writer sends fragments from the queue, the reader delivers complete
-messages, and the keepalive task finds connections that are *half open*: the other host disappeared
-without closing them. Any error ends the connection, and the endpoint opens another one.
+A connection runs three tasks. The writer sends fragments from the queue, the reader delivers
+complete messages, and the keepalive task finds connections that are *half open*: the other host
+disappeared without closing them. Any error ends the connection, and the endpoint opens a new
+connection.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ KEEPALIVE_S = 3.0  # the time without a message after which this side sends a pi
 SILENT_S = 10.0  # the time after which a silent peer is considered gone: three pings are missing
 STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
 IDLE_S = 300.0
-"""A connection that carried no message for this long is closed; the next message opens another."""
+"""A connection that carried no message for this long is closed; the next message opens a new
+connection."""
 
 ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
@@ -49,7 +51,8 @@ class PeerRefused(Exception):
 
 
 class PeerConnection:
-    """An open connection; ``identity`` comes from the peer's certificate, if it has one."""
+    """An open connection; ``identity`` comes from the peer's certificate, if the peer has a
+    certificate."""
 
     def __init__(self, channel: Channel, *, dialed: bool) -> None:
         self.channel = channel
@@ -128,9 +131,9 @@ class PeerConnection:
     def put_bytes(self, lane: wire.Lane, data: bytes) -> bool:
         """Queue an encoded message. Return False if there is no room.
 
-        A Raft message is sent immediately if the writer is idle, because a commit waits for it. So
-        is an ordinary message that is not part of a burst, such as a forwarded request. Other
-        messages wait for the writer, which sends several with one system call.
+        A Raft message is sent immediately if the writer is idle, because a commit waits for it. The
+        same applies to an ordinary message that is not part of a burst, such as a forwarded
+        request. Other messages wait for the writer, which sends several with one system call.
         """
         is_urgent = lane <= _URGENT or (
             lane is _COMMON and self._bursts.is_alone(trio.current_time())
@@ -162,7 +165,7 @@ class PeerConnection:
             self.last_sent_at = trio.current_time()
 
     def _next_chunk(self) -> bytes:
-        """Return the next bytes to send: several small fragments, or one large one."""
+        """Return the next bytes to send: several small fragments, or one large fragment."""
         parts, size = [], 0
         while size < FRAGMENT_BYTES_MAX // 2 and (fragment := self.queue.next_fragment()):
             parts.append(fragment)
@@ -230,7 +233,8 @@ class PeerConnection:
                 self.put(Ping())
 
     def retire(self) -> None:
-        """Send the current message and close, since another connection replaces this one."""
+        """Finish sending the current message and then close, because this connection has been
+        replaced."""
         self.retired = True
         self.wake()
 

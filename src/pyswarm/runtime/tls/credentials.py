@@ -1,9 +1,9 @@
 """A node's key and certificate, the root it trusts, and the TLS contexts made from them.
 
-On disk they are files: see ``keyfiles``. In memory and in backups they are a single record in the
-node's state, so that key and certificate always match. That state is encrypted with the directory's
-data keys, which the unlock key wraps while autolock is on: the key is never stored in plain text
-while the swarm is locked.
+On disk the credentials are separate files (see ``keyfiles``). In memory and in backups they are a
+single record in the node's state, so that key and certificate always match. That state is encrypted
+with the directory's data keys, which the unlock key wraps while autolock is on: the key is never
+stored in plain text while the swarm is locked.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class Credentials:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Credentials:
-        """Decode the record. Raises ``InvalidArgument`` for anything else."""
+        """Decode the record. Raises ``InvalidArgument`` if ``data`` is not such a record."""
         try:
             version, *parts = msgpack.unpackb(data)
         except Exception:
@@ -182,8 +182,8 @@ class Credentials:
         return self._load_into(context)
 
     def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
-        """Return the context for connections to members. Certificates identify them, not host
-        names.
+        """Return the context for connections to members. Members are identified by their
+        certificates, not by host names.
         """
         context = _context(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False

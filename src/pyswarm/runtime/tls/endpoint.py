@@ -1,10 +1,10 @@
 """A node's connections: links to its peers, and callers without a certificate.
 
 A :class:`PeerLink` leads to one peer. Its key is the peer's node id, or the given address while the
-id is unknown. It sends on at most one connection, opened by either side: if both sides open one at
-once, the one opened by the smaller node id is kept. A link connects when it has a message to send.
-After a failure it waits a random part of a back-off that grows to 2 s, and refuses messages
-meanwhile.
+id is unknown. It sends on at most one connection, opened by either side: if both sides open a
+connection at the same time, the connection from the node with the smaller id is kept. A link
+connects when it has a message to send. After a failure it waits a random part of a back-off that
+grows to 2 s, and refuses messages meanwhile.
 
 **Only the certificate identifies a peer**, never a message. A message for a node id is sent only on
 a connection whose certificate names that node, whatever address the peer claims. Callers without a
@@ -53,22 +53,23 @@ from pyswarm.runtime.tls.external import ExternalCA
 from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, SendQueue
 
 CONNECT_S = 3.0
-"""The timeout for connecting. A running host needs a fraction of it, even on another continent."""
+"""The timeout for connecting. A running host needs a fraction of this time, even on another
+continent."""
 
 BACKOFF_FIRST_S = 0.1
 BACKOFF_MAX_S = 2.0  # a manager that restarts is connected again within an election or two
 
 HANDSHAKES_MAX = 64
-"""The limit of concurrent incoming handshakes. Beyond it the oldest is dropped, since normal
-handshakes are short."""
+"""The limit of concurrent incoming handshakes. Beyond it the oldest handshake is dropped, since
+normal handshakes are short."""
 
 ANONYMOUS_PEERS_MAX = 64
-"""The limit of concurrent callers without a certificate. Beyond it the oldest is dropped."""
+"""The limit of concurrent callers without a certificate. Beyond it the oldest caller is dropped."""
 
 MEMBERS_MAX = 4096
 """The limit of connections to members: twice what a thousand agents and their managers need."""
 
-LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
+LINKS_MAX = 4096  # links to peers; beyond that, idle links are dropped
 ANONYMOUS = "stranger:"  # the prefix of the placeholder addresses of callers without a certificate
 
 CONNECT_ERRORS = (*CONNECTION_ERRORS, PeerRefused, InvalidArgument, ValueError)
@@ -121,7 +122,7 @@ class TlsEndpoint:
         """Signs certificates if the root key is kept outside the swarm."""
         self.on_tunnel: Callable[[Channel, str], None] = lambda channel, _: channel.close()
         """Called with each connection that carries traffic to tasks of this node, and the id of the
-        node that opened it; it takes over the connection."""
+        node that opened it; the function takes over the connection."""
         self.on_formation: OnFormation | None = None
         """Answers the peers of a node that ``Cluster.form`` started."""
         self.on_client: Callable[[PeerConnection], Awaitable[None]] | None = None
@@ -161,9 +162,9 @@ class TlsEndpoint:
     def use(self, credentials: Credentials) -> None:
         """Use these credentials and roots from the next connection on.
 
-        After a change of this node's role all connections are replaced at once, to show the new
-        certificate. A connection also ends if its peer's root is no longer trusted: the peer has
-        another certificate by now, or is no longer a member.
+        After a change of this node's role all connections are replaced at once, so that peers see
+        the new certificate. A connection also ends if its peer's root is no longer trusted: the
+        peer has another certificate by now, or is no longer a member.
         """
         previous: Credentials | None = getattr(self, "credentials", None)
         # Assigned together, because each call opens a file and may fail.
@@ -183,7 +184,7 @@ class TlsEndpoint:
                 self._replace(connection)
 
     def _replace(self, connection: PeerConnection) -> None:
-        """Move waiting and future messages of this connection to a new one."""
+        """Move waiting and future messages of this connection to a new connection."""
         for link in self._by_node.values():
             if link.connection is connection:
                 link.connection, link.queue = None, SendQueue()
@@ -231,7 +232,7 @@ class TlsEndpoint:
 
     @asynccontextmanager
     async def serving(self, on_broken: OnBroken) -> AsyncIterator[None]:
-        """Accept connections. ``on_broken`` is called for each broken one."""
+        """Accept connections. ``on_broken`` is called for each broken connection."""
         self._on_broken = on_broken
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -273,7 +274,7 @@ class TlsEndpoint:
 
     def _link_by_address(self, addr: str) -> PeerLink | None:
         """Return the link to the node at ``addr``, if there is one. A manager's claim to have that
-        address is trusted, a worker's is not.
+        address is trusted, but a worker's claim is not.
         """
         link = self._by_addr.get(addr)
         if link is not None:
@@ -393,10 +394,10 @@ class TlsEndpoint:
         return node_link
 
     def _replaces(self, connection: PeerConnection, previous: PeerConnection) -> bool:
-        """Return whether a connection replaces the current one.
+        """Return whether a connection replaces the current connection to the same peer.
 
-        If both sides opened one at once, the one opened by the smaller node id is kept. If the same
-        side opened both, the newer one is kept.
+        If both sides opened a connection at the same time, the connection from the node with the
+        smaller id is kept. If the same side opened both, the newer connection is kept.
         """
         assert connection.identity is not None
         if connection.dialed is previous.dialed or previous.retired:
@@ -485,7 +486,7 @@ class TlsEndpoint:
     def _check_claimed_address(self, connection: PeerConnection) -> None:
         """Refuse a worker that claims a manager's address.
 
-        It could end that manager's sessions by closing its connection.
+        Such a worker could end that manager's sessions by closing its connection.
         """
         peer = connection.identity
         assert peer is not None
@@ -588,7 +589,7 @@ def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
 
 def _set_socket_options(tcp: trio.SocketStream) -> None:
     """Disable Nagle's algorithm, and keep the kernel's send queue short, so that urgent messages do
-    not wait behind large ones."""
+    not wait behind large messages."""
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     lowat = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if hasattr(socket, "TCP_USER_TIMEOUT") else 0)
     if lowat:

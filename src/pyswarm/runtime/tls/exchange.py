@@ -1,8 +1,8 @@
 """The messages by which a node joins and renews its certificate.
 
-A joining node opens two connections. On the first it verifies no certificate: it asks for the root
-certificate and compares it with the digest in its token. On the second it trusts only that root,
-and sends the token's secret with a request for a certificate.
+A joining node opens two connections. On the first connection it verifies no certificate: it asks
+for the root certificate and compares it with the digest in its token. On the second connection it
+trusts only that root, and sends the token's secret with a request for a certificate.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Replaces an expired certificate, which no peer accepts in a TLS handshake.
 
-A manager has the swarm's authority in its store, so it signs its own certificate and needs no
-quorum. Any other node connects to a manager without a certificate, as a joining node does. It sends
-the expired certificate and a request for a new one, which it signs with the old key. The manager
-answers only if the node is still in the swarm and has no session. A replayed request gains nothing,
-because the certificate is for a key that only the node has.
+A manager has the swarm's certificate authority in its store, so it signs its own certificate and
+needs no quorum. Any other node connects to a manager without a certificate, as a joining node does.
+It sends the expired certificate and a request for a new certificate, and signs the request with the
+old key. The manager answers only if the node is still in the swarm and has no session. A replayed
+request gains nothing, because the certificate is for a key that only the node has.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def replay_log(log: RecoveredLog) -> Store:
     """Return the store that a manager's disk describes.
 
     The last entries may not be committed. That does no harm here, because even a root that never
-    takes effect is cross-signed by the one that peers trust.
+    takes effect is cross-signed by the root that peers trust.
     """
     store = restore(log.snapshot.chunks) if log.snapshot else Store()
     snapshot_index = log.snapshot.index if log.snapshot else 0

@@ -63,9 +63,11 @@ async def ask_peer(
     *,
     node_id: str = "",
 ) -> PeerState | NoAnswer:
-    """Return the state of the replica at ``addr``. ``node_id`` is the caller's, if it has one.
+    """Return the state of the replica at ``addr``. ``node_id`` is the caller's node id, if it has
+    one.
 
-    ``admission`` also asks the replica to promote the caller. If it refuses, its error is raised.
+    ``admission`` also asks the replica to promote the caller. If the replica refuses, its error is
+    raised.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
     question = {"admission": admission and attrs.asdict(admission), "node_id": node_id}
@@ -109,8 +111,8 @@ class Responder:
     def receive(
         self, connection: PeerConnection, message: FormOpen | FormQuestion, nursery: trio.Nursery
     ) -> None:
-        """Handle a message. Raises ``PeerRefused`` unless it is the next one of a single
-        exchange."""
+        """Handle a message. Raises ``PeerRefused`` unless it is the next expected message; a
+        connection carries only one exchange."""
         if isinstance(message, FormOpen) and connection not in self._bindings:
             nonce = secrets.token_bytes(NONCE_BYTES)
             self._bindings[connection] = channel_binding(

@@ -1,8 +1,9 @@
-"""Splits messages into fragments, so that a large message never delays a small one.
+"""Splits messages into fragments, so that a large message never delays a small message.
 
-A connection carries fragments: eight bytes of header and at most 64 KiB of one message. Each lane
-assembles one message at a time; the sender takes the next fragment from the first lane that has
-any. So a heartbeat waits for one fragment at most, however large the snapshot being sent is.
+A connection carries fragments: eight bytes of header and at most 64 KiB of one message. Messages
+travel in *lanes*, which are priority classes (see ``wire.Lane``). Each lane assembles one message
+at a time, and the sender takes the next fragment from the most urgent lane that has a message. So a
+heartbeat waits for one fragment at most, however large the snapshot being sent is.
 
 ::
 
@@ -155,7 +156,7 @@ class SendQueue:
         return _HEADER.pack(FRAME_VERSION, lane, flags, len(content)) + content
 
     def take_unsent(self) -> list[tuple[Lane, bytes]]:
-        """Remove and return every message that has not been started."""
+        """Remove and return every message of which no fragment has been sent yet."""
         taken = []
         for lane, messages in enumerate(self._lanes):
             partly_sent = messages.popleft() if messages and self._sent[lane] else None

@@ -1,8 +1,9 @@
-"""The joining node's side: checks the swarm's root certificate, then requests a node certificate.
+"""The client side of a join: a new node checks the swarm's root certificate, and then requests a
+certificate for itself.
 
 The node sends no secret before it knows the root: it first asks for the root certificate, and
 compares it with the digest in the token. It sends the token only to a *manager* of that swarm,
-since a worker could use a manager's token itself.
+since a worker that received a manager token could use it to join as a manager.
 """
 
 from __future__ import annotations
@@ -34,10 +35,11 @@ from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 
 T = TypeVar("T")
 
-JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
-# How long joining continues without a leader before it fails: Docker's own limit.
+JOIN_TIMEOUT_S = 20.0  # the timeout for the whole join, the same as Docker's
+# How long a join is retried while the swarm has no leader; the same as Docker's limit.
 NO_LEADER_S = 10.0
-# The timeout of one manager, which may have to wait for the election of a leader.
+# How long to wait for one manager's response. The manager may have to wait for the election of a
+# leader.
 RESPONSE_TIMEOUT_S = 8.0
 CONNECT_S = 3.0
 PAUSE_S = 0.3  # the pause between two rounds through all managers
@@ -121,10 +123,12 @@ async def connect_to_manager(
 
 
 async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -> tuple[bytes, str]:
-    """Return the root that the token names, and this host's address on that connection.
+    """Return the root certificate whose digest is in the token, and this host's address on the
+    connection to ``remote``.
 
-    Managers of older versions do not answer a request ``with_time``. Raises
-    ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
+    With ``with_time``, the manager is also asked for its time, so that the clocks can be compared.
+    Managers of older versions do not answer such a request, so the caller must also try without it.
+    Raises ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
     """
     async with connect_to_manager(remote, unverified_context()) as manager:
         response = await manager.ask(RootRequest(with_time), RootResponse)
@@ -192,7 +196,8 @@ async def _join_through(
 
 
 def check_issued(credentials: Credentials, node_id: str, swarm_id: str) -> None:
-    """Raise ``Unauthenticated`` unless the certificate belongs to that node and our key."""
+    """Raise ``Unauthenticated`` unless the certificate belongs to that node and matches the key in
+    ``credentials``."""
     credentials.check(time.time())
     try:
         credentials.client_context()

@@ -218,7 +218,8 @@ class CertificateFiles:
         """Store these credentials. Raises ``DiskFull`` and ``WriteFailed``."""
         with disk_errors(WHAT):
             self._files.make_directory(self.path)
-            # The time is written first, so that no older list of roots can replace the new one.
+            # The time is written first, so that an older list of roots can never replace the new
+            # list.
             stamp, version = credentials.as_of
             self._write(AS_OF, f"{stamp!r} {version}\n".encode())
             self._write(ROOT, credentials.root_pem)
@@ -240,8 +241,8 @@ class CertificateFiles:
     async def rewrap_key(
         self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
     ) -> bool:
-        """Encrypt the key with the unlock key of the data keys. Raises ``DiskFull`` and
-        ``WriteFailed``."""
+        """Encrypt the node's key with the unlock key that also wraps the data keys. Raises
+        ``DiskFull`` and ``WriteFailed``."""
         async with self._lock:
             previous_kek = self._ring.kek
             if not self._key_pem or kek == previous_kek:
@@ -307,5 +308,6 @@ def _decrypt_key(text: bytes, kek: UnlockKey | None) -> bytes | None:
 
 
 def certificate_files(state_dir: Path) -> list[Path]:
-    """Return the certificate files of a stopped node's directory, for a copy of it."""
+    """Return the certificate files of a stopped node's directory, so that a backup can copy
+    them."""
     return sorted(path for path in (state_dir / DIRECTORY).glob("*") if path.is_file())

@@ -1,10 +1,12 @@
-"""Signs the certificates of nodes. Any manager can, since every manager's store has the CA's key.
+"""Signs the certificates of nodes. Any manager can do this, since every manager's store has the
+CA's key.
 
 A :class:`Registrar` answers nodes that join or renew. The node's machine forwards a join to the
 leader, which checks the token; the registrar adds the certificate to the leader's answer. The
-*request id* lets a repeated attempt find the node of the first one, so it must not suffice by
-itself: the token is checked again here, and the id becomes invalid once the node has presented its
-certificate. A renewal is for the node in the caller's certificate, in its current role.
+*request id* lets a repeated attempt find the node that the first attempt created. The id alone must
+not be enough to get a certificate, so the token is checked again here, and the id becomes invalid
+once the node has presented its certificate. A renewal is for the node in the caller's certificate,
+in its current role.
 """
 
 from __future__ import annotations
@@ -47,7 +49,8 @@ CONCURRENT_REQUESTS_MAX = 64
 takes longer."""
 
 JOIN_REQUEST_S = 7.0
-"""How long a join waits for the leader: less than the joining node waits for this manager."""
+"""How long this manager waits for the leader during a join. It is shorter than the time for which
+the joining node waits for this manager."""
 
 TOO_MANY = "too many nodes are requesting certificates"
 
@@ -70,8 +73,8 @@ class Registrar:
         endpoint.present_root = self.present_root
 
     def is_revoked(self, node_id: str) -> bool:
-        """Return whether the node was removed. A manager knows this from its log, a worker from the
-        leader."""
+        """Return whether the node was removed. A manager knows this from its log, and a worker
+        learns it from the leader."""
         manager = self._node.machine.manager
         revocations: tuple[Any, ...] = self._node.machine.agent.trust.removed
         if manager is not None and manager.store.has_swarm:
@@ -84,8 +87,8 @@ class Registrar:
         return node_id in self._revoked[1]
 
     def present_root(self) -> bytes:
-        """Return the root for joining nodes: the one in the swarm's tokens, even before this node
-        has learned that a rotation is over.
+        """Return the root for joining nodes: the root whose digest is in the swarm's tokens, even
+        before this node has learned that a rotation is over.
         """
         manager = self._node.machine.manager
         if manager is None or not manager.store.has_swarm:
@@ -93,13 +96,16 @@ class Registrar:
         return manager.store.swarm.root_ca.cert
 
     def _on_join_request(self, _: Identity | None, addr: str, request: JoinRequest) -> None:
-        """Pass a join to the machine, without TLS info: otherwise a root rotation would wait for
-        this node."""
+        """Pass a join request to the machine, with an empty ``TLSInfo`` in the node's description.
+
+        The empty value makes a root rotation wait until the node reports its certificate. With
+        ``tls=None``, the node would count as a node that needs no certificate.
+        """
         if self._node.machine.manager is None:
             self._refuse(addr, request.request_id, Unavailable(NOT_A_MANAGER))
             return
         while len(self._joining) >= CONCURRENT_REQUESTS_MAX:
-            del self._joining[next(iter(self._joining))]  # the oldest was never answered
+            del self._joining[next(iter(self._joining))]  # the oldest request was never answered
         self._joining[request.request_id] = request
         description = attrs.evolve(request.description, tls=TLSInfo())
         request = attrs.evolve(request, description=description)

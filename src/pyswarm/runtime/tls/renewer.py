@@ -124,7 +124,7 @@ class Renewer:
         return now > self._certificate.not_after
 
     async def _replace_unusable(self) -> None:
-        """Get a certificate without presenting the current one. Raises a ``SwarmError``."""
+        """Get a certificate without presenting the current certificate. Raises a ``SwarmError``."""
         machine, current = self._node.machine, self._endpoint.credentials
         renewed = None
         if machine.manager is not None:
@@ -158,7 +158,8 @@ class Renewer:
         )
 
     async def follow_trust(self) -> None:
-        """Trust the roots that the leader announces, and report this node's certificate to it."""
+        """Trust the roots that the leader announces, and report this node's certificate to the
+        leader."""
         agent, credentials = self._node.machine.agent, self._endpoint.credentials
         trust = credentials.trust.newer(agent.trust)
         if trust.root and (trust.root, trust.coming) != (
@@ -223,7 +224,7 @@ def refusal_logger(
     observe: Callable[[str, str, dict[str, Any]], None],
 ) -> Callable[[str, dict[str, Any]], None]:
     """Return a function that logs rejected messages. A malformed message from a member is logged as
-    a warning, once for each new error. All others are logged at debug level."""
+    a warning, once for each new error. All other rejections are logged at debug level."""
     last_errors: dict[str, str] = {}
 
     def refused(reason: str, fields: dict[str, Any]) -> None:
@@ -241,7 +242,8 @@ def refusal_logger(
 def start_certificates(
     network: Network, node: RunningNode, disk: Disk, nursery: trio.Nursery
 ) -> None:
-    """Issue certificates to others (as a manager), and renew the node's own one."""
+    """Start the background work that issues certificates to other nodes (on a manager) and renews
+    this node's certificate."""
     if not isinstance(network, NodeNetwork):
         return
     endpoint = network.endpoint

@@ -1,7 +1,7 @@
 """The encoding of messages between nodes: ``[version, kind, content]`` in msgpack.
 
 Each kind of message has a number, a class, a *sender* (who may send it: anyone, a member or a
-manager; messages from others are refused and counted) and a *lane* (its priority in the send
+manager; messages from other peers are refused and counted) and a *lane* (its priority in the send
 queue). :mod:`pyswarm.model.wire` encodes the contents, and the constructors check them on receipt;
 invalid content is refused with ``InvalidArgument`` before it reaches a handler.
 
@@ -36,8 +36,8 @@ from pyswarm.raft import message, wire as raft_wire
 WIRE_VERSION = 1  # the first element of every message; other versions are refused
 
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
-"""The largest message between members. The largest real one is the full set of a node's tasks with
-a hundred secrets and configs of maximum size."""
+"""The largest message between members. The largest message in real use is the full set of a node's
+tasks with a hundred secrets and configs of maximum size."""
 assert MESSAGE_BYTES_MAX > raft_wire.MESSAGE_BYTES_MAX
 
 NEWER = "the sender may run a newer version of pyswarm"  # the hint for unknown messages
