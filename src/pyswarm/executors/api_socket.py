@@ -1,8 +1,8 @@
 """Gives tasks that mount ``/var/run/docker.sock`` the socket of this process's Engine API.
 
 Stack files mount that path to reach the swarm, but on the host it leads to the container engine,
-which knows no swarm, or to nothing. The sockets are registered for the process and not for a node,
-because a daemon's sockets outlive its nodes.
+which is not part of the swarm, or does not exist. The sockets are registered for the process and
+not for a node, because a daemon's sockets outlive its nodes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 @attrs.frozen
 class ApiSockets:
-    """The paths of a daemon's sockets; "" for one that it does not have."""
+    """The paths of a daemon's sockets; "" if the daemon lacks that socket."""
 
     full: str = ""
     read_only: str = ""

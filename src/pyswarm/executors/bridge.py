@@ -1,4 +1,4 @@
-"""Connects an agent, which never waits, to an executor, whose operations take time.
+"""Connects an agent, which never blocks, to an executor, whose operations take time.
 
 ``perform`` takes a :class:`~pyswarm.agent.Perform` and returns at once; when the executor has
 finished, the answer is posted as an :class:`~pyswarm.agent.OperationDone`. For each task, a more
@@ -7,10 +7,11 @@ cancels PREPARE and START, TERMINATE also SHUTDOWN, REMOVE everything. WAIT cont
 since it reports the exit code. A cancelled operation posts nothing.
 
 The bridge watches a task's health check (:mod:`pyswarm.executors.health`) if the executor
-can probe: START ends when the task is healthy, WAIT when the task was stopped for its health.
+can probe: START completes when the task is healthy, and WAIT also completes when the task was
+stopped for being unhealthy.
 
-The bridge also expands templates and opens sealed payloads, with functions handed in. The agent
-never sees a secret, and a missing one fails the task like any other error.
+The bridge also expands templates and decrypts sealed payloads, with functions that the caller
+provides. The agent never sees a secret, and a missing one fails the task like any other error.
 
 Under live restore, the bridge gives each adopted task its ports, names and networks back before it
 probes the task's health.
@@ -74,21 +75,22 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 Answer = OperationDone | TaskListens | TaskProgress | TaskUnhealthy
 
-Unseal = Callable[[Sealed], bytes]  # opens a sealed payload; only a manager's runtime can
+Unseal = Callable[[Sealed], bytes]  # decrypts a sealed payload; available only on managers
 
 ExpandTask = Callable[[Task, NodeDescription], Task]
 """Fills in the placeholders of a task's spec (environment, host name, mounts)."""
 
 ExpandFile = Callable[[FileSource, bytes, TaskContext], bytes]
-"""Fills in the placeholders of a secret or config that is a template; given all its files."""
+"""Fills in the placeholders of a secret or config that is a template. The context holds all files
+of the task."""
 
 Fetch = Callable[[FileSource], Awaitable[Plain]]
 """Fetches a payload from its driver; raises :class:`TaskRejected` if the driver has none."""
 
 DRAIN_SHARE = 0.5
 DRAIN_MAX_S = 60.0
-"""The share of a task's grace period that its connections may take, and its limit; the rest is for
-the task."""
+"""Draining a task's connections may take this share of its grace period, up to this many seconds.
+The task has the rest of the period to stop."""
 
 REJOIN_S = 1.0  # the pause before another attempt to restore a task's networks
 
@@ -142,11 +144,12 @@ class ExecutorBridge:
         self.health: HealthWatch = HealthWatch(executor, self._open_in_router)
         self.task_times: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
-        """Gives tasks ports to listen at; set if the node forwards published ports to them."""
+        """Allocates host ports for tasks to listen on; set if the node forwards published ports to
+        them."""
         self.networks: NodeNetworks | None = None
         """Creates the tasks' own network namespaces; set if the node has them."""
         self.attachments: NetworkAttachments | None = None
-        """Takes the tasks that attach stand-alone containers to networks."""
+        """Handles the tasks that attach stand-alone containers to networks."""
         self.drain: Callable[[str, float], Awaitable[None]] | None = None
         """Waits for a task's connections to end, up to the given number of seconds."""
         self.make_way: Callable[[Task], Awaitable[None]] | None = None
@@ -165,7 +168,8 @@ class ExecutorBridge:
         return len(self._pending)
 
     def adopt(self) -> None:
-        """Reserve what an earlier node gave to the tasks that the executor has adopted."""
+        """Reserve the names, ports and user namespace that an earlier node gave to adopted
+        tasks."""
         if isinstance(self.executor, RestoresTasks):
             self._adopted = dict(self.executor.adopted)
         for adopted in self._adopted.values():
@@ -183,25 +187,25 @@ class ExecutorBridge:
             self._nursery.start_soon(self._remove_stray, task_id)
 
     def perform(self, effect: Perform) -> None:
-        """Start an operation. One in progress is not started twice."""
+        """Start an operation, unless the same one is already in progress for the task."""
         operation = effect.operation
         pending = self._pending.setdefault(effect.task.id, {})
         if operation in pending:
             return
-        before = [pending[op] for op in _CANCELS[operation] if op in pending]
-        for other in before:
+        superseded = [pending[op] for op in _CANCELS[operation] if op in pending]
+        for other in superseded:
             other.scope.cancel()
         pending[operation] = _Pending()
-        self._nursery.start_soon(self._run, effect, pending, before)
+        self._nursery.start_soon(self._run, effect, pending, superseded)
 
     async def _run(
-        self, effect: Perform, pending: dict[Operation, _Pending], before: list[_Pending]
+        self, effect: Perform, pending: dict[Operation, _Pending], superseded: list[_Pending]
     ) -> None:
         running = pending[effect.operation]
         answer: OperationDone | None = None
         try:
             with running.scope:
-                for other in before:
+                for other in superseded:
                     await other.ended.wait()
                 answer = await self._complete(effect)
         finally:
@@ -293,10 +297,10 @@ class ExecutorBridge:
             logger.exception("executor: the adopted task %s cannot be removed", task_id)
 
     async def _restore(self, effect: Perform) -> None:
-        """Serve an adopted task as its first node did. Return early if the task ends.
+        """Restore the networks and names of an adopted task. Return early if the task ends.
 
-        Raises ``TaskGone`` after stopping a task that cannot be served, whose exit code must not
-        count as a completion.
+        Raises ``TaskGone`` after stopping a task whose networks cannot be restored, because its
+        exit code must not count as a completion.
         """
         adopted = self._adopted.get(effect.task.id)
         if adopted is None:
@@ -307,12 +311,12 @@ class ExecutorBridge:
                 await self.executor.wait(adopted.id)
             scope.cancel()
 
-        is_served = True
+        is_restored = True
         with trio.CancelScope() as scope:
             async with run_alongside(wait_ended):
-                is_served = await self._reconnect(effect, adopted)
+                is_restored = await self._reconnect(effect, adopted)
         self._adopted.pop(adopted.id, None)
-        if not is_served:
+        if not is_restored:
             name = effect.task.name
             logger.warning("task %s is stopped: its networks cannot be restored", name)
             await self.executor.shutdown(adopted.id)
@@ -340,8 +344,8 @@ class ExecutorBridge:
             return exited
         with suppress(SwarmError):
             if reason := await port_failure(self.executor, task):
-                lacks = obstacle(self.executor)
-                return attrs.evolve(exited, reason=f"{reason}{f'; {lacks}' if lacks else ''}")
+                cause = obstacle(self.executor)
+                return attrs.evolve(exited, reason=f"{reason}{f'; {cause}' if cause else ''}")
         return exited
 
     async def _rejoin(self, effect: Perform) -> None:
@@ -376,16 +380,16 @@ class ExecutorBridge:
             await self.networks.detach(task_id)
 
     async def _shut_down(self, task: Task) -> None:
-        """Close the task's connections first, then the task, within one grace period."""
+        """Drain the task's connections, then stop the task, all within one grace period."""
         container = task.spec.container
         grace = container.stop_grace_period if container is not None else None
         grace = STOP_GRACE_SECONDS if grace is None else grace
-        left = grace
+        remaining = grace
         if self.drain is not None:
             began = trio.current_time()
             await self.drain(task.id, min(grace * DRAIN_SHARE, DRAIN_MAX_S))
-            left = max(left - (trio.current_time() - began), 0.0)
-        with trio.move_on_after(left if left < grace * 0.99 else inf) as scope:
+            remaining = max(remaining - (trio.current_time() - began), 0.0)
+        with trio.move_on_after(remaining if remaining < grace * 0.99 else inf) as scope:
             await self.executor.shutdown(task.id)
         if scope.cancelled_caught:
             await self.executor.terminate(task.id)
@@ -403,7 +407,7 @@ class ExecutorBridge:
         return Operation.SHUTDOWN in pending or Operation.TERMINATE in pending
 
     async def _fetch_payloads(self, effect: Perform) -> Perform:
-        """Return the payloads, with those that drivers supply fetched now."""
+        """Return the effect, with the payloads that come from secret drivers fetched."""
         fetch = self._fetch
         if fetch is None or not any(isinstance(file.payload, Driven) for file in effect.files):
             return effect
@@ -415,7 +419,7 @@ class ExecutorBridge:
         return attrs.evolve(effect, files=tuple(files))
 
     def context(self, effect: Perform) -> TaskContext:
-        """Return the executor's input: templates expanded, payloads opened."""
+        """Return the executor's input, with templates expanded and payloads decrypted."""
         task = effect.task
         if self._expand_task is not None:
             task = self._expand_task(task, effect.description)

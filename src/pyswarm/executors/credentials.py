@@ -1,4 +1,4 @@
-"""Turns the names of a task's user and limits into numbers."""
+"""Resolves the names of a task's user, groups and ulimits to numbers."""
 
 from __future__ import annotations
 

@@ -5,8 +5,8 @@ state directory or a temporary one. Secrets and configs are in memory (a tmpfs a
 a directory that only the task's user may enter. On a host without a tmpfs they are in such a
 directory on disk, and a warning says so.
 
-An executor that starts removes what killed nodes left (:mod:`pyswarm.ioutil.temporary`). In a
-state directory, logs and volumes stay, and so do all files of the tasks that may have survived
+A starting executor removes the temporary files of killed nodes (:mod:`pyswarm.ioutil.temporary`).
+In a state directory, logs and volumes stay, and so do all files of the tasks that may have survived
 their node. These tasks have a live directory, ``tasks.live/ID``
 (:mod:`pyswarm.executors.process.survivors`).
 """
@@ -102,7 +102,7 @@ class Directories:
             for path in task.glob("*"):
                 if path.name != "logs":
                     _remove(path)
-            with suppress(OSError):  # it has log files
+            with suppress(OSError):  # fails if there are log files
                 (task / "logs").rmdir()
             with suppress(OSError):
                 task.rmdir()
@@ -126,7 +126,8 @@ class Directories:
     def resume_secrets(self, root: Path, running: Container[str]) -> None:
         """Keep secrets in ``root`` again, and remove those of tasks that do not run.
 
-        Surviving tasks would see any other directory, because it was not there when they started.
+        A new directory would not be hidden from surviving tasks, because it did not exist when they
+        started.
         """
         self._memory = TemporaryDirectory(root.parent, root.name, is_shared=True)
         for path in self._memory.ensure().glob("*/"):
@@ -190,7 +191,7 @@ class Directories:
         self._places = [*_tmpfs_candidates(), MEMORY_PLACE]
 
     def secret_roots(self) -> list[Path]:
-        """Return the directories with the secrets of this node and of others in the same place."""
+        """Return this node's secrets directory, and the directories of other nodes beside it."""
         own_root = self.memory_root()  # a directory must exist before it can be hidden
         roots = [own_root]
         for path in own_root.parent.glob(PREFIX + "*"):
@@ -308,8 +309,8 @@ def may_enter(path: Path, user: User) -> bool:
         if info.st_uid == user.uid:
             bit = stat.S_IXUSR
         else:
-            is_ours = info.st_gid in (user.gid, *user.groups)
-            bit = stat.S_IXGRP if is_ours else stat.S_IXOTH
+            is_in_group = info.st_gid in (user.gid, *user.groups)
+            bit = stat.S_IXGRP if is_in_group else stat.S_IXOTH
         if not info.st_mode & bit:
             return False
     return True

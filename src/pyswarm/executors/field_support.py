@@ -169,7 +169,7 @@ def _without_root(name: str) -> Support:
 
 
 UNKNOWN_MOUNTS = (MountType.NPIPE, MountType.CLUSTER, MountType.IMAGE)
-"""Types of mounts that no executor here has: a task that asks for one is rejected."""
+"""Mount types that no built-in executor supports. A task that requests one is rejected."""
 
 NEEDS_ROOT = "tasks of this node have no namespaces of their own, since it does not run as root"
 

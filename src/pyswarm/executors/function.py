@@ -87,7 +87,8 @@ CANCELLED = Exited(143, "")
 class TaskLog:
     """The log lines of one task, written by one thread and read by another.
 
-    With ``stream_bytes``, it keeps more than that many bytes of the end of each stream.
+    With ``stream_bytes``, the usual limits do not apply. Instead, the log keeps the last lines of
+    each stream, just enough to exceed that many bytes.
     """
 
     def __init__(self, stream_bytes: int = 0) -> None:
@@ -119,7 +120,7 @@ class TaskLog:
             self.on_append()
 
     def _stream_to_trim(self, written: Stream) -> Stream | None:
-        """Return the stream whose first line must go, if there is one."""
+        """Return the stream whose oldest line must be dropped, if any."""
         lines = self._lines
         if self._stream_bytes:
             _, first = lines[written][0]
@@ -144,7 +145,7 @@ class TaskLog:
 
 @attrs.define(eq=False)
 class _Run:
-    """One task."""
+    """The state of one task."""
 
     context: TaskContext
     function: TaskFunction
@@ -414,7 +415,8 @@ CLOSE_SECONDS = 5.0  # how long closing waits for functions that do not end
 
 
 class _Runner:
-    """Calls the functions of one executor, each where it belongs. It is used in the node's loop."""
+    """Calls the functions of one executor, each in the right event loop or thread. It is used in
+    the node's loop."""
 
     def __init__(self, own_thread: bool) -> None:
         self._host = trio_loop()

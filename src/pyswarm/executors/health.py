@@ -2,8 +2,9 @@
 
 A task with a health check counts as started when its first probe succeeds. If the task ends before,
 START reports how; if it becomes unhealthy, then or later, it is shut down within its grace period
-and ends with code 137 and Docker's reason, beside a note on the last probe. TCP and HTTP probes
-work with every executor. Commands need its ``probe``: a container engine runs them itself.
+and ends with code 137, Docker's reason, and a note on the last probe. TCP and HTTP probes
+work with every executor. Command checks need the executor's ``probe`` method, except with a
+container engine, which runs them itself.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 TIMEOUT_EXIT_CODE = 124  # the exit code of a probe that timed out, as in timeout(1)
 
 NOTE_INTERVAL_S = 1.0
-"""The least time between two notes on a starting task: each is a write to the swarm's log."""
+"""The minimum interval between two progress notes of a starting task, since each is a write to the
+Raft log."""
 
 
 def unhealthy_exit(health: Health) -> Exited:
@@ -55,7 +57,7 @@ class HealthWatch:
         self._executor = executor
         self._network_probes = NetworkProbes(executor, open_in_router)
         self._health: dict[str, Health] = {}
-        # A protocol is slow to check, so this is not done for each task.
+        # isinstance() is slow for protocols, so it is called once and not for each task.
         self._can_probe = isinstance(executor, Prober)
         self._images = executor if isinstance(executor, HasImageChecks) else None
 
@@ -127,11 +129,11 @@ class HealthWatch:
         check = self._check_of(task)
         if check is None:
             return None
-        known = self._health.get(task.id)
-        if known is None:
-            known = Health(check, trio.current_time(), healthy=healthy)
-            self._health[task.id] = known
-        return known
+        health = self._health.get(task.id)
+        if health is None:
+            health = Health(check, trio.current_time(), healthy=healthy)
+            self._health[task.id] = health
+        return health
 
     async def _probe_until_decided(
         self, task_id: str, health: Health, report: Callable[[str], None]

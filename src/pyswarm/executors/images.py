@@ -1,4 +1,4 @@
-"""Images for plain processes: names for the host's own file tree.
+"""Defines images for plain processes. Every such image uses the host's own file system.
 
 ``host``, ``busybox`` and ``alpine`` are built in; a program adds more, each with an entrypoint, a
 default command, variables, a directory and a user, as in a container image. A tag, a digest and
@@ -28,7 +28,7 @@ NOT_A_CONTAINER = (
     "this node runs processes, not containers: use the image host for an installed program, or "
     "start the daemon with --engine for containers or with --image to define this name"
 )
-"""The advice of a node that runs processes and does not know an image."""
+"""The hint for an unknown image on a node that runs processes."""
 
 _TAG = re.compile(r":[\w][\w.-]{0,127}$")
 _HUB = ("docker.io/library/", "docker.io/", "library/")

@@ -16,7 +16,7 @@ from pyswarm.errors import InvalidArgument
 _HINT = "each node needs an executor of its own"
 
 _in_use: list[Any] = []
-"""The executors in use, as many as nodes in this process. They are compared by identity, since an
+"""The executors in use, one for each node in this process. They are compared by identity, since an
 executor need not be hashable."""
 
 

@@ -1,7 +1,8 @@
 """Records when this node's tasks were prepared, started and ended, by its own clock.
 
-An agent's status has no time, since managers stamp it; a query to the node itself needs one. The
-times are lost with the process: after a restart those of earlier tasks are unknown.
+An agent's status reports have no timestamps, since managers add them, but a query to the node
+itself needs these times. The times are lost with the process: after a restart those of earlier
+tasks are unknown.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Reads the options of a volume of the driver ``local``: what to mount there, in Docker's form.
+"""Parses the options of Docker's ``local`` volume driver, which say what to mount at a volume.
 
-``type``, ``device`` and ``o`` are for mount(2), as mount(8) takes them; a word of ``o`` that is not
-a flag of the kernel is passed to the file system. ``size`` would be a quota, which is not
-supported.
+``type``, ``device`` and ``o`` correspond to the arguments of ``mount -t TYPE DEVICE -o OPTIONS``.
+Each mount option in ``o`` either sets a kernel flag or is passed to the file system. ``size`` would
+be a quota, which is not supported.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ CLEARED: Mapping[str, str] = {
     "norelatime": "relatime",
     "nostrictatime": "strictatime",
 }
-"""Words that clear the flag of another word."""
+"""Mount options that clear the flag of another option."""
 
-PASSWORDS = ("password", "pass", "password2", "pass2")  # as CIFS has them, in ``o``
+PASSWORDS = ("password", "pass", "password2", "pass2")  # the CIFS options in ``o`` that are secret
 
 
 def options_error(options: Mapping[str, str]) -> str:
@@ -83,7 +83,7 @@ def needs_mount(options: Mapping[str, str]) -> bool:
 
 
 def parse_options(words: str) -> tuple[int, str]:
-    """Return the kernel's flags, and the rest for the file system."""
+    """Split mount options into the kernel's flags and the options for the file system."""
     flags, data = 0, []
     for word in words.split(","):
         if word in FLAGS:

@@ -139,10 +139,10 @@ class Volumes:
     def prune(self, in_use: Iterable[str] = ()) -> list[str]:
         """Remove every volume that no task uses; return their names."""
         used = frozenset(in_use)
-        gone = [volume.name for volume in self.all() if volume.name not in used]
-        for name in gone:
+        removed = [volume.name for volume in self.all() if volume.name not in used]
+        for name in removed:
             self._delete(name)
-        return gone
+        return removed
 
     def _delete(self, name: str) -> None:
         remove_tree(self._root / name)
@@ -160,10 +160,10 @@ class Volumes:
         """Remove the unnamed volumes of every task that is not among ``running``."""
         self._remove_anonymous(lambda owner: owner not in running)
 
-    def _remove_anonymous(self, of: Callable[[str], bool]) -> None:
+    def _remove_anonymous(self, is_owner_selected: Callable[[str], bool]) -> None:
         for path in self._root.iterdir() if self._root.is_dir() else ():
             match = _ANONYMOUS.fullmatch(path.name)
-            if match and of(match[1]):
+            if match and is_owner_selected(match[1]):
                 remove_tree(path)
 
 

@@ -1,7 +1,7 @@
-"""The streams of a container's main process.
+"""Attaches to the standard streams of a container's main process.
 
-They end with the process, and also when the engine ends; then the node attaches again. What the
-container writes in between is only in its log.
+The streams end when the process exits. They also end when the engine stops, in which case the node
+attaches again. What the container writes in between is only in its log.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from pyswarm.executors.container.execs import POLL_FIRST_S, POLL_MAX_S, Containe
 from pyswarm.model.engine import Command
 
 EXIT_WAIT_S = 2.0
-"""How long a container may take to end after its streams have. Only then does the node attach
-again, since Podman recreates an exited container for a client that attaches."""
+"""How long a container may take to exit after its streams have closed. Only then does the node
+attach again, since Podman recreates an exited container for a client that attaches."""
 
 
 async def attach(
     client: EngineClient, details: Mapping[str, Any], wait: Callable[[], Awaitable[Exited]]
 ) -> ContainerAttachment:
-    """Connect to the container that the engine describes as ``details``; ``wait`` waits for its
-    end. Raises :class:`TaskFailed` if it does not run."""
+    """Connect to the container that the engine describes as ``details``; ``wait`` waits for it to
+    exit. Raises :class:`TaskFailed` if it does not run."""
     state, config = fields(details, "State"), fields(details, "Config")
     if not state.get("Running"):
         raise TaskFailed("the task does not run")
@@ -60,12 +60,12 @@ class ContainerAttachment(ContainerExecution):
     async def begin(self) -> None:
         """Attach to the container's streams, which start at the beginning of a frame."""
         query = {"stream": True, "stdin": self._command.stdin, "stdout": True, "stderr": True}
-        stream, ahead = await self._client.take_over(f"{self._path}/attach", query)
+        stream, buffered = await self._client.take_over(f"{self._path}/attach", query)
         if self._is_closed:  # closed while it connected
             await trio.aclose_forcefully(stream)
             return
         self._stream, self._frames = stream, FrameSplitter(is_raw=self._command.tty)
-        self._ready.extend(self._frames.feed(ahead) if ahead else ())
+        self._ready.extend(self._frames.feed(buffered) if buffered else ())
 
     async def _wait_exit_code(self) -> bool:
         if self._stream is not None:

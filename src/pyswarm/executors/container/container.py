@@ -39,12 +39,14 @@ from pyswarm.ioutil.errorgroups import run_alongside
 RETRY_DELAY_S = 1.0  # the delay before retrying an engine that did not answer
 
 START_ERRORS = {"a command that was not found": NOT_FOUND, "OCI permission denied": CANNOT_RUN}
-"""Podman records no exit code for a program that could not start, but ends its error with this."""
+"""Podman records no exit code for a program that could not start, so the code is inferred from the
+end of its error message."""
 
 
 @attrs.define(eq=False)
 class TaskContainer:
-    """The container of one task. ``began`` is set when it was started, or never will be."""
+    """The container of one task. ``began`` is set once the container has started, or once it is
+    certain that it never will."""
 
     client: EngineClient
     watch: EngineWatch
@@ -54,7 +56,7 @@ class TaskContainer:
     grace_s: float = 10.0
     is_terminal: bool = False
     volumes: tuple[str, ...] = ()
-    # the address at which this host reaches it, if it is attached to its task's networks
+    # the address at which this host reaches the container, if it is attached to its task's networks
     address: str = ""
     started: Started | None = None
     is_over: bool = False
@@ -77,11 +79,12 @@ class TaskContainer:
         self.volumes = tuple(str(mount.get("Name")) for mount in mounts)
         if fields(details, "State").get("Status") != "created":
             self.started = start_status(details)
-            self._check_health(details)
+            self._start_podman_health_checks(details)
             self.began.set()
 
     async def start(self, mounted: Callable[[], None]) -> Mapping[str, Any]:
-        """Start it and return its description. ``mounted`` is called once it has its files."""
+        """Start the container and return its description. ``mounted`` is called once its secrets
+        and configs are mounted."""
         try:
             await self.client.ask("POST", f"/containers/{self.container_id}/start")
         except EngineRefusal as refusal:
@@ -96,7 +99,7 @@ class TaskContainer:
         self.started = start_status(details)
         if lost := dropped_limits(self.requested_host_config, details, self.client.lacks):
             self.warn(f"the engine does not apply its {', '.join(lost)}")
-        self._check_health(details)
+        self._start_podman_health_checks(details)
         self.began.set()
         return details
 
@@ -114,10 +117,10 @@ class TaskContainer:
             raise TaskFailed(exit_error_text(ended), exit_code=ended.code)
 
     async def wait(self) -> Exited:
-        """Wait for its end; end it if it becomes unhealthy."""
+        """Wait for the container to exit. Stop it if it becomes unhealthy."""
         try:
             details = await self.until(lambda details: health_of(details) == "unhealthy")
-        except TaskGone:  # by ``docker rm --force``, before its end was seen
+        except TaskGone:  # removed by ``docker rm --force`` before its exit was seen
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(details, "State")):
             ended = exit_status(details, is_podman=self.client.is_podman)
@@ -128,26 +131,27 @@ class TaskContainer:
         return unhealthy_exit(details)
 
     def _has_ended_with_engine(self) -> bool:
-        """Return whether it ended while an engine that stops its containers on exit was away. A
-        program that exits with 0 on its stop signal has then not finished its work."""
-        was_away = self.disconnects_seen not in (None, self.watch.disconnects)
-        return was_away and self.watch.stops_containers
+        """Return whether the container exited during an outage of an engine that stops its
+        containers when it shuts down. A program that exits with 0 on its stop signal has then not
+        finished its work."""
+        was_disconnected = self.disconnects_seen not in (None, self.watch.disconnects)
+        return was_disconnected and self.watch.stops_containers
 
     async def end(self) -> None:
-        """Send the stop signal, and kill it after its grace period."""
+        """Send the stop signal, and kill the container after its grace period."""
         if await self._send_signal(self.stop_signal):
             with trio.move_on_after(self.grace_s):
                 await self.until()
             await self.kill()
 
     async def kill(self) -> None:
-        """Kill it, and wait for its end."""
+        """Kill the container, and wait for it to exit."""
         if await self._send_signal("SIGKILL"):
             await self.until()
 
     async def _send_signal(self, name: str) -> bool:
-        """Send a signal; return whether the container runs. One that was not started yet never will
-        be."""
+        """Send a signal, and return whether the container is running. A container that has not
+        started yet can no longer be started afterwards."""
         self.is_over = True
         with engine_errors(TaskFailed):
             try:
@@ -162,7 +166,7 @@ class TaskContainer:
         self.began.set()
         return is_live(state)
 
-    def _check_health(self, details: Mapping[str, Any]) -> None:
+    def _start_podman_health_checks(self, details: Mapping[str, Any]) -> None:
         if self.client.is_podman and has_healthcheck(details):
             report = partial(self.watch.notify, str(details["Id"]))
             trio.lowlevel.spawn_system_task(run_checks, self.client, details, report)

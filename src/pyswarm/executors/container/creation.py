@@ -1,4 +1,4 @@
-"""Translates a task for an engine, into the body of ``POST /containers/create``.
+"""Translates a task into the body of ``POST /containers/create``.
 
 Every field of the spec is translated, or :func:`create_body` raises: an engine silently drops a
 field that it does not know.
@@ -32,7 +32,8 @@ PID_MAX = Path("/proc/sys/kernel/pid_max")
 
 
 def task_labels(task: TaskContext) -> dict[str, str]:
-    """Return the container's labels: Swarm's, which other tools read, and pyswarm's own."""
+    """Return the container's labels: Docker Swarm's labels, which other tools read, and pyswarm's
+    labels."""
     swarm = "com.docker.swarm"
     return {
         f"{swarm}.node.id": task.node_id,
@@ -59,11 +60,11 @@ def create_body(
     network: str = "",
     has_selinux: bool = False,
 ) -> dict[str, Any]:
-    """Return the body that creates the task's container from ``image``; ``files`` maps the paths of
-    its secrets and configs to those on the engine's host. ``seccomp`` is the service's own profile:
-    its content for Docker, a file's path for Podman. ``network`` is the network mode of a container
-    outside the engine's own network: ``host``, or a namespace with its task's networks, to which
-    the engine adds nothing.
+    """Return the body that creates the task's container from ``image``; ``files`` maps the
+    container paths of its secrets and configs to their paths on the engine's host. ``seccomp`` is
+    the service's own profile: its content for Docker, a file's path for Podman. ``network`` is the
+    network mode of a container outside the engine's own network: ``host``, or a namespace with its
+    task's networks, to which the engine adds nothing.
 
     Raises :class:`TaskRejected`, with the name of the field, for what no engine can do.
     """
@@ -95,17 +96,17 @@ def create_body(
     if network:
         body["HostConfig"]["NetworkMode"] = network
     if network not in ("", "host"):
-        taken = ("Dns", "DnsSearch", "DnsOptions", "ExtraHosts")  # the task's own files have them
-        for name in taken:
+        # The task's own hosts and resolv.conf files contain these settings.
+        for name in ("Dns", "DnsSearch", "DnsOptions", "ExtraHosts"):
             body["HostConfig"].pop(name, None)
         if not is_podman:
-            body["Hostname"] = ""  # Docker takes the holder's
+            body["Hostname"] = ""  # Docker uses the host name of the namespace's container
     return {name: value for name, value in body.items() if value not in (None, "")}
 
 
 def _environment(task: TaskContext) -> dict[str, str]:
-    """Return the variables. A program finds its files by the same ones as in a task that is a
-    process."""
+    """Return the environment. The variables that locate mounts and secrets are the same as with the
+    process executor."""
     mount_variables = {
         f"PYSWARM_MOUNT_{n}": mount.target for n, mount in enumerate(task.container.mounts, 1)
     }
@@ -199,11 +200,11 @@ def _mount_fields(
         else:
             fields["Mounts"].append(_mount(mount))
     for target, source in files.items():
-        is_fixed = target not in WRITABLE_FILES
+        is_read_only = target not in WRITABLE_FILES
         if has_selinux and ":" not in source + target:
-            fields["Binds"].append(f"{source}:{target}:{'ro' if is_fixed else 'rw'},Z")
+            fields["Binds"].append(f"{source}:{target}:{'ro' if is_read_only else 'rw'},Z")
         else:
-            bind = {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_fixed}
+            bind = {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_read_only}
             fields["Mounts"].append(bind)
     return {name: listed for name, listed in fields.items() if listed}
 

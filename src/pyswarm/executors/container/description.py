@@ -1,4 +1,4 @@
-"""Describes a node with an engine, from the engine's own report."""
+"""Builds a node's description from the ``/info`` response of its container engine."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ noticed sooner."""
 
 
 REQUIRED_NETWORK_DRIVERS = ("bridge", "host", "null", "overlay")
-"""Network drivers that the swarm requires of a node. Podman does not report ``overlay``, without
-which no service with a published port is placed; this node has its own routing mesh."""
+"""Network drivers that the swarm requires of a node. Podman does not report ``overlay``, but the
+scheduler requires it for services with published ports. It is safe to add, because the node has its
+own routing mesh."""
 
 
 @attrs.frozen
@@ -68,7 +69,7 @@ async def read_description(client: EngineClient, overrides: Overrides) -> NodeDe
 
 
 def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
-    """Return the description for an answer of ``/info``."""
+    """Return the description for an ``/info`` response."""
     cpus = overrides.cpus if overrides.cpus is not None else float(info.get("NCPU") or 1)
     memory = (
         overrides.memory_bytes

@@ -69,13 +69,13 @@ class ContainerExecution:
         """Start the command. This may be called once."""
         command = self._command
         body: dict[str, Any] = {"Detach": False, "Tty": command.tty}
-        is_heard = command.stdin or command.stdout or command.stderr
-        if is_heard or self._client.is_podman:  # Podman forgets the code otherwise
-            self._stream, ahead = await self._client.take_over(f"{self._path}/start", None, body)
-            self._ready.extend(self._frames.feed(ahead) if ahead else ())
+        is_attached = command.stdin or command.stdout or command.stderr
+        if is_attached or self._client.is_podman:  # otherwise Podman loses the exit code
+            self._stream, buffered = await self._client.take_over(f"{self._path}/start", None, body)
+            self._ready.extend(self._frames.feed(buffered) if buffered else ())
             if command.tty and all(command.size):
                 await self._resize(*command.size)
-            if not is_heard:
+            if not is_attached:
                 trio.lowlevel.spawn_system_task(self._drop_output)
         else:
             try:
@@ -117,7 +117,7 @@ class ContainerExecution:
             self._end(CANNOT_RUN)
 
     async def read(self) -> tuple[str, bytes] | None:
-        """Return the next output; None after its end, when its exit code is known."""
+        """Return the next output, or None once the output has ended and the exit code is known."""
         while not self._ready:
             data = b""
             if self._stream is not None:
@@ -130,9 +130,10 @@ class ContainerExecution:
         return self._ready.popleft()
 
     async def _wait_exit_code(self) -> bool:
-        """Wait for the exit code after its streams have ended. Return whether no more may come."""
+        """Wait for the exit code after the streams have closed. Return whether the output has ended
+        for good, which is False if a subclass has attached again."""
         if not self._ended.is_set():
-            self.pid = self.pid or -1  # it began, however quick it was
+            self.pid = self.pid or -1  # it has started, even if it exited before a pid was seen
             await self._poll_until_exit()
         return True
 
@@ -153,7 +154,7 @@ class ContainerExecution:
 
     async def _resize(self, rows: int, columns: int) -> None:
         query = {"h": rows, "w": columns}
-        with suppress(SwarmError):  # the command may not run yet, or no more
+        with suppress(SwarmError):  # the command may not be running yet, or may have exited
             await self._client.ask("POST", f"{self._path}/resize", query)
 
     async def wait(self) -> int:

@@ -2,10 +2,10 @@
 
 A label names the task of each container, so that this executor, its node after a restart and
 ``docker ps`` can find it. The engine is the source of truth; the executor keeps only what it was
-given. The node or the engine may end between any two requests: a repeated operation continues from
-what the first one left.
+given. The node or the engine may crash between any two requests, so a retried operation continues
+where the first attempt stopped.
 
-Once a request that changes something is sent, cancellation waits for its answer for a while
+Once a mutating request is sent, cancellation waits a limited time for the response
 (:func:`.mutations.shield_request`).
 """
 
@@ -117,7 +117,7 @@ class ContainerExecutor(Recreatable):
         return f"ContainerExecutor({str(self.client.address)!r})"
 
     def describe(self) -> NodeDescription:
-        """Return the engine's description. The first call waits for it, some milliseconds."""
+        """Return the engine's description. The first call blocks for a few milliseconds."""
         if self._description is None:
             self._description = describe_engine(self.client, self._overrides)
         return self._description
@@ -138,8 +138,8 @@ class ContainerExecutor(Recreatable):
 
     @property
     def joins_networks(self) -> bool:
-        """Whether containers can have the networks of their tasks: with an engine that runs as root
-        on this host."""
+        """Whether containers can join their tasks' networks. This requires an engine that runs as
+        root on this host."""
         self.describe()
         return not self._namespaces.missing
 
@@ -208,8 +208,8 @@ class ContainerExecutor(Recreatable):
         except BaseException:
             self._files.forget(task.id)
             with suppress(SwarmError), shield_request():
-                for own_task in created:
-                    await delete(self.client, own_task.container_id)
+                for container in created:
+                    await delete(self.client, container.container_id)
                 await self._namespaces.leave(task.id)
             raise
         return created[0]
@@ -270,8 +270,8 @@ class ContainerExecutor(Recreatable):
 
     def _warn(self, task: TaskContext, warning: str, reason: Callable[[], str] = str) -> None:
         """Warn once for each service, since its tasks are alike."""
-        if (known := (task.service_name, warning)) not in self._warned:
-            self._warned.add(known)
+        if (key := (task.service_name, warning)) not in self._warned:
+            self._warned.add(key)
             logger.warning("service %s: %s%s", task.service_name, warning, reason())
 
     async def start(self, task_id: str, /) -> Started:
@@ -469,7 +469,7 @@ class ContainerExecutor(Recreatable):
         """The names of the volumes that tasks here use."""
         return tuple(name for task in self._tasks.values() for name in task.volumes)
 
-    # -- its end
+    # -- closing
 
     @property
     def is_closed(self) -> bool:
@@ -501,7 +501,7 @@ class ContainerExecutor(Recreatable):
     # -- helpers
 
     async def _get(self, task_id: str) -> TaskContainer:
-        """Return the task, perhaps from before a restart of this node."""
+        """Return the task's container, and adopt it if it predates a restart of this node."""
         task = self._tasks.get(task_id)
         if task is None:
             with engine_errors(TaskFailed):

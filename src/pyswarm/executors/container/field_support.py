@@ -63,29 +63,31 @@ container, and in the engine's description."""
 def dropped_limits(
     requested: Mapping[str, Any], container: Mapping[str, Any], lacks: Collection[str]
 ) -> list[str]:
-    """Return the limits that a container was created with and does not have: Podman shows the
-    container without them, and Docker's description names what it ``lacks``. An engine without a
-    network loses published ports."""
-    has = fields(container, "HostConfig")
-    lost = [
+    """Return the requested limits that the engine did not apply. Podman omits them from the
+    container's description, and Docker reports the features that it ``lacks``. An engine without
+    networking also drops published ports."""
+    applied = fields(container, "HostConfig")
+    dropped = [
         name
-        for name, at, kind in LIMITS
-        if requested.get(at) and (kind in lacks or not has.get(at))
+        for name, key, feature in LIMITS
+        if requested.get(key) and (feature in lacks or not applied.get(key))
     ]
     if requested.get("PortBindings") and not any(
         fields(container, "NetworkSettings", "Ports").values()
     ):
-        lost.append("published ports")
-    return lost
+        dropped.append("published ports")
+    return dropped
 
 
 def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Support]:
     """Return the table for an engine with version ``api``."""
-    late = [name for name, since in SINCE.items() if tuple(api) < since]
-    late = [
-        name for name in (*late, *(IGNORED_BY_PODMAN if is_podman else ())) if name in FIELD_SUPPORT
+    unsupported = [name for name, since in SINCE.items() if tuple(api) < since]
+    unsupported = [
+        name
+        for name in (*unsupported, *(IGNORED_BY_PODMAN if is_podman else ()))
+        if name in FIELD_SUPPORT
     ]
-    return {**FIELD_SUPPORT, **dict.fromkeys(late, Support.REJECTED)}
+    return {**FIELD_SUPPORT, **dict.fromkeys(unsupported, Support.REJECTED)}
 
 
 def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = False) -> None:

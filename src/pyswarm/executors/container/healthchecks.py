@@ -1,7 +1,8 @@
-"""Reads containers' health from the engine, and requests health checks that it does not run.
+"""Reads containers' health from the engine, and triggers the checks if the engine does not.
 
-Docker runs them all. Podman leaves the timing to systemd, and without systemd (for example in a
-container) no check runs: then the node requests each one, and Podman counts the results as usual.
+Docker schedules all checks itself. Podman leaves the timing to systemd, and without systemd (for
+example in a container) no check runs: then the node triggers each check, and Podman counts the
+results as usual.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 
-POLL_S = 2.0  # the interval between two polls of a container that starts
+POLL_S = 2.0  # the interval between two polls of a starting container
 
 
 def has_healthcheck(details: Mapping[str, Any]) -> bool:
@@ -52,8 +53,8 @@ def failure_note(details: Mapping[str, Any]) -> str:
         return ""
     failures, retries = int(health.get("FailingStreak") or 0), int(check.get("Retries") or 0)
     reason = probe_failure(int(last[0]["ExitCode"]), str(last[0].get("Output") or ""))
-    is_ill = health_of(details) == "unhealthy"  # engines know more states than tasks have
-    state = HealthState.UNHEALTHY if is_ill else HealthState.STARTING
+    is_unhealthy = health_of(details) == "unhealthy"  # engines know more states than tasks have
+    state = HealthState.UNHEALTHY if is_unhealthy else HealthState.STARTING
     return health_note(state, failures, retries, reason)
 
 
@@ -65,8 +66,8 @@ def unhealthy_exit(details: Mapping[str, Any]) -> Exited:
 async def report_failures(
     client: EngineClient, details: Mapping[str, Any], report: Callable[[str], None]
 ) -> None:
-    """Report how many checks of a starting container have failed. This polls, since Docker's events
-    of checks come before their results."""
+    """Report how many checks of a starting container have failed. This polls, since Docker emits a
+    check's event before it records the result."""
     reported = ""
     while health_of(details) == "starting":
         await trio.sleep(POLL_S)
@@ -100,7 +101,7 @@ async def run_checks(
             seen = items(fields(state, "Health").get("Log"))[-1:]
             report()
         except Unavailable:
-            continue  # it may come back
+            continue  # the engine may come back
         except SwarmError as error:
             logger.info("stopped running the health checks of a container: %s", error)
             return

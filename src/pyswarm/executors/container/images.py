@@ -1,4 +1,4 @@
-"""Provides images of an engine for tasks.
+"""Ensures that the engine has the images that tasks need.
 
 An existing image with a digest in its name needs no registry, nor does one that Podman built, which
 is named ``localhost/…``. Any other tag may have moved, so the registry is asked; if it does not
@@ -40,26 +40,26 @@ class EngineImages:
     async def ensure(
         self, name: str, auth: str, report: Callable[[str], None] = drop_line
     ) -> tuple[str, Image]:
-        """Pull the image if needed; return the engine's name of it, and its description. ``report``
-        receives the progress of the pull.
+        """Pull the image if needed; return its name in the engine's API, and its description.
+        ``report`` receives the progress of the pull.
 
         Raises :class:`TaskRejected` if the image does not exist.
         """
         reference = parse_image(name)
-        details = await self._find(reference)
+        image = await self._find(reference)
         problem = ""
-        is_own = self._client.is_podman and reference.domain == LOCAL_REGISTRY
-        if details is None or not (reference.digest or is_own):
-            is_present = details is not None
+        is_built_locally = self._client.is_podman and reference.domain == LOCAL_REGISTRY
+        if image is None or not (reference.digest or is_built_locally):
+            is_present = image is not None
             problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
-            if details is None or not problem:
-                details = await self._find(reference)
-        if details is None:
+            if image is None or not problem:
+                image = await self._find(reference)
+        if image is None:
             raise TaskRejected(f"No such image: {name}" + (f" ({problem})" if problem else ""))
         if problem and name not in self.known:
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
-        self.known[name] = details
-        return api_name(reference), details
+        self.known[name] = image
+        return api_name(reference), image
 
     async def _find(self, reference: ImageReference) -> Image | None:
         try:

@@ -1,7 +1,8 @@
-"""Removes abandoned containers: those that a node left before it was restarted.
+"""Removes the abandoned containers that a node left behind before it was restarted.
 
-An engine may create one even later, if the node was killed while the engine handled its request. So
-each new container is checked, and all of them whenever the engine has been unreachable.
+An engine may create such a container even after the restart, if the node was killed while the
+engine handled its request. So each new container is checked, and all containers are checked again
+after the engine has been unreachable.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ LIST_TIMEOUT_S = 10.0  # how long a starting node waits for the engine's list of
 
 
 class Leftovers:
-    """The abandoned containers of one engine. ``tasks`` are the ones that the node knows."""
+    """The abandoned containers of one engine. ``tasks`` holds the ids of the tasks that the node
+    knows."""
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client

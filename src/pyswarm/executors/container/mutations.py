@@ -1,7 +1,7 @@
-"""Creates and removes containers, whatever the result of earlier attempts.
+"""Creates and removes containers, idempotently.
 
-The node or the engine may end between a request and its answer. So :func:`create` looks, by label,
-for a container whose answer was lost.
+The node or the engine may crash between a request and its response. So :func:`create` looks, by
+label, for a container that was created although the response was lost.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObje
 REFUSAL_TIMEOUT_S = 10.0
 RETRY_S = 0.1
 
-SHIELD_S = 60.0  # how long the answer to a change is awaited, even after cancellation
+SHIELD_S = 60.0  # how long to wait for the response to a mutating request, even after cancellation
 
 
 @contextmanager
@@ -42,40 +42,41 @@ async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any
 async def create(
     client: EngineClient, name: str, body: Mapping[str, Any], label: str
 ) -> Mapping[str, Any]:
-    """Create a container and return the engine's answer. ``label`` is the one in ``body`` that no
-    other container has: an existing container with it is replaced."""
-    until = trio.current_time() + REFUSAL_TIMEOUT_S
+    """Create a container and return the engine's answer. ``label`` names the label in ``body`` that
+    identifies the container. An existing container with the same value is replaced."""
+    deadline = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
             created = await client.ask("POST", "/containers/create", {"name": name}, body)
             assert isinstance(created, dict)
             return created
         except EngineRefusal as refusal:
-            if refusal.status not in (409, 500) or trio.current_time() > until:
+            if refusal.status not in (409, 500) or trio.current_time() > deadline:
                 raise
             existing = await find(client, label, body["Labels"][label])
             if existing is not None:
                 await delete(client, existing["Id"])
-            elif "already in use" in refusal.message:  # the engine still handles an earlier one
+            elif "already in use" in refusal.message:  # an earlier request is still in progress
                 await trio.sleep(RETRY_S)
             else:
                 raise
 
 
 async def delete(client: EngineClient, container_id: str) -> None:
-    """Remove the container with its unnamed volumes. Return when it is gone.
+    """Remove the container with its anonymous volumes. Return when it is gone.
 
     An engine may refuse for a moment: another client is removing it (409), or it is just ending
-    (Podman's 500). The agent repeats an operation that is still refused then.
+    (Podman's 500). If the engine still refuses after :data:`REFUSAL_TIMEOUT_S`, the agent retries
+    the operation later.
     """
     path = f"/containers/{container_id}"
-    until = trio.current_time() + REFUSAL_TIMEOUT_S
+    deadline = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
             await client.ask("DELETE", path, {"force": True, "v": True})
         except NoSuchObject:
             return
         except EngineRefusal as refusal:
-            if trio.current_time() > until:
+            if trio.current_time() > deadline:
                 raise TemporaryFailure(refusal.message) from refusal
             await trio.sleep(RETRY_S)

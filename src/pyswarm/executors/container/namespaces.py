@@ -1,10 +1,10 @@
 """Starts containers in network namespaces that have the networks of their tasks.
 
 Podman accepts the path of a namespace, so the node creates one. Docker accepts only the namespace
-of another container, so each task has a second container, a *holder*, which starts before the
-task's own, ends with it, and sleeps. Its image is one program of a few instructions, which the node
-uploads to an engine that lacks it. On Podman, only a task that also uses the engine's networks has
-a holder.
+of another container, so each task has a second container, a *holder*, which only sleeps. It starts
+before the task's container and is removed when that one exits. Its image is one program of a few
+instructions, which the node uploads to an engine that lacks it. On Podman, only a task that also
+uses the engine's networks has a holder.
 
 Docker gives a container the host name of its holder, and looks for the holder only at the start. So
 the container is created first, and the holder gets the container's short id as its host name.
@@ -52,9 +52,9 @@ START_TIMEOUT_S, POLL_S = 2.0, 0.02
 """How long, and at what interval, to check that a container runs its program: an engine reports it
 as started just before that."""
 
-NAME_LENGTH = 12  # the digits of a container's id that are its default host name, as in Docker
+NAME_LENGTH = 12  # as in Docker, the default host name is this many digits of the container's id
 
-FILE_BYTES_MAX = 1024 * 1024  # of a hosts file or resolv.conf, which its container can change
+FILE_BYTES_MAX = 1024 * 1024  # the limit for hosts and resolv.conf, which a container can edit
 
 SLEEP_PROGRAMS: Mapping[str, tuple[int, str]] = {
     # pause: mov eax, 34; syscall; jmp pause
@@ -108,7 +108,7 @@ class Holders:
                 await create(self._client, name, body, HOLDER_LABEL)
             except NoSuchObject:
                 query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
-                query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # which marks its events
+                query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # marks the image's events
                 await self._client.ask("POST", "/images/create", query, holder_image(machine()))
                 await create(self._client, name, body, HOLDER_LABEL)
         await connect(self._client, name, remaining_endpoints(endpoints))
@@ -116,7 +116,7 @@ class Holders:
     async def start(self, holder: str) -> Mapping[str, Any]:
         """Start a holder, and return its description as soon as it runs its program."""
         await self._client.ask("POST", f"/containers/{holder}/start")
-        until = trio.current_time() + START_TIMEOUT_S
+        deadline = trio.current_time() + START_TIMEOUT_S
         while True:
             details = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
             state = fields(details, "State")
@@ -125,7 +125,7 @@ class Holders:
                 raise TemporaryFailure(message)
             if _runs_program(int(state.get("Pid") or 0), PROGRAM):
                 return details
-            if trio.current_time() > until:
+            if trio.current_time() > deadline:
                 raise TaskFailed(
                     f"the engine at {self._client.address} does not run on this host",
                     hint="with PYSWARM_HOST_NETWORK=1 the node leaves networks to the engine",
@@ -138,7 +138,7 @@ class TaskNamespaces:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._maker = Holders(client)
+        self._holder_factory = Holders(client)
         self._holders: dict[str, str] = {}  # task → its holder
 
     @property
@@ -156,9 +156,9 @@ class TaskNamespaces:
     async def join(
         self, task: TaskContext, labels: Mapping[str, str], endpoints: Endpoints, create: Create
     ) -> str:
-        """Make the namespace of a task, also on these networks of the engine, and have ``create``
-        make its container. Return the address at which this host reaches the task. :meth:`leave`
-        removes the namespace."""
+        """Create a task's namespace, connect it to the engine networks in ``endpoints`` too, and
+        call ``create`` to create the task's container. Return the address at which this host
+        reaches the task. :meth:`leave` removes the namespace."""
         assert task.attach is not None
         if self._client.is_podman and not endpoints:
             attachment: Attachment = await task.attach()
@@ -173,9 +173,9 @@ class TaskNamespaces:
         settings = {"Hostname": name, "HostConfig": {"Dns": servers}}
         with shield_request():
             labels = {NODE_LABEL: task.node_id, **labels}
-            await self._maker.create(task.id, labels, settings, endpoints)
+            await self._holder_factory.create(task.id, labels, settings, endpoints)
             try:
-                details = await self._maker.start(holder)
+                details = await self._holder_factory.start(holder)
             except EngineRefusal as refusal:
                 # When an engine is back, the holders of tasks that do not run yet are cleaned up.
                 if refusal.status not in (404, 409):
@@ -189,11 +189,12 @@ class TaskNamespaces:
     async def complete(
         self, task: TaskContext, details: Mapping[str, Any], holder: Mapping[str, Any] | None = None
     ) -> str:
-        """Complete the namespace of the running container ``details``; return the task's address
-        for this host."""
+        """Attach the namespace of the running container ``details`` to the task's networks. Return
+        the address at which this host reaches the task."""
         assert task.attach is not None
         attach = task.attach
-        if task.local_networks and task.id in self._holders:  # the engine's DNS server knows these
+        # the engine's DNS serves these networks
+        if task.local_networks and task.id in self._holders:
             path = f"/containers/{self._holders[task.id]}/json"
             holder = holder or fields(await self._client.ask("GET", path))
             attach = partial(attach, resolv_conf=read_network_file(holder, "ResolvConfPath"))
@@ -203,7 +204,7 @@ class TaskNamespaces:
 
     def adopt(self, task_id: str, details: Mapping[str, Any]) -> bool:
         """Return whether a container, as the engine describes it, is in a namespace that a node
-        made."""
+        created, and record its holder if it has one."""
         mode = str(fields(details, "HostConfig").get("NetworkMode") or "")
         kind, _, target = mode.partition(":")
         if kind == "container":
@@ -242,8 +243,8 @@ def read_network_file(details: Mapping[str, Any], key: str) -> str:
 
 
 def in_container(task: TaskContext) -> TaskContext:
-    """Return the task for a container with its own networks, which finds other tasks and itself by
-    the files of its ``/etc``."""
+    """Return the task for a container with its own networks, with the ``/etc/hosts`` and
+    ``/etc/resolv.conf`` through which it resolves its own name and those of other tasks."""
     task = in_namespace(task)
     env = {name: value for name, value in task.env.items() if name != HOSTS}  # a path of the host
     etc = [
@@ -275,7 +276,7 @@ def _etc_file(name: str, text: str) -> TaskFile:
 
 
 def holder_program(name: str) -> bytes:
-    """Return the program that sleeps on a machine of this name, in the ELF format."""
+    """Return an ELF executable for the architecture ``name`` that sleeps forever."""
     number, instructions = SLEEP_PROGRAMS[name]
     code, start, head = bytes.fromhex(instructions), 0x400000, 64 + 56
     size = head + len(code)
@@ -289,7 +290,7 @@ def holder_program(name: str) -> bytes:
 
 
 def holder_image(name: str) -> bytes:
-    """Return the file tree of the holder image."""
+    """Return the holder image's file system as a tar archive."""
     data, out = holder_program(name), io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         file = tarfile.TarInfo(PROGRAM)
@@ -299,7 +300,7 @@ def holder_image(name: str) -> bytes:
 
 
 def _runs_program(pid: int, name: str) -> bool:
-    """Return whether the process is one of this host, with this program."""
+    """Return whether ``pid`` is a process on this host that runs the program ``name``."""
     try:
         return os.readlink(f"/proc/{pid}/exe") == f"/{name}"
     except OSError:

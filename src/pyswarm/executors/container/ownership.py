@@ -2,8 +2,9 @@
 
 After a restart, a node recognises its tasks by its state directory. A node without one cannot
 restart, so its containers have a label that names its process. If that process ended without
-removing them (``kill -9``), the next executor on this host does. Processes that cannot be seen from
-here (on another host, or in another container) are unknown, and their containers are left alone.
+removing them (``kill -9``), the next executor on this host removes them. Processes that cannot be
+seen from here (on another host, or in another container) are unknown, and their containers are left
+alone.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 @cache
 def _host_identity() -> str:
-    """Return the host's boot id, and the namespace of its processes."""
+    """Return the host's boot id, and the inode of this process's pid namespace."""
     try:
         return f"{_BOOT.read_text().strip()}/{os.stat('/proc/self/ns/pid').st_ino}"
     except OSError:
@@ -63,11 +64,12 @@ def has_ended(process: str) -> bool:
 
 
 def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]) -> bool:
-    """Return whether the node ``node_id`` has to remove a container with these labels: its own,
-    except those of its ``tasks``, and those of nodes that cannot restart."""
+    """Return whether the node ``node_id`` has to remove a container with these labels. A node
+    removes its own containers that belong to none of its ``tasks``, and the containers of dead
+    nodes that cannot restart."""
     is_known = labels.get(TASK_LABEL) in tasks or labels.get(HOLDER_LABEL) in tasks
-    is_left = labels.get(NODE_LABEL) == node_id and not is_known
-    return is_left or has_ended(labels.get(PROCESS_LABEL, ""))
+    is_leftover = labels.get(NODE_LABEL) == node_id and not is_known
+    return is_leftover or has_ended(labels.get(PROCESS_LABEL, ""))
 
 
 def abandoned_containers(
@@ -82,7 +84,7 @@ def abandoned_containers(
     live = {fields(row, "Labels").get(TASK_LABEL) for row in rows if row.get("State") in RUNNING}
     for container in rows:
         labels = fields(container, "Labels")
-        holds = labels.get(HOLDER_LABEL)
-        is_idle = holds in inherited and holds not in live
+        held_task = labels.get(HOLDER_LABEL)
+        is_idle = held_task in inherited and held_task not in live
         if is_abandoned(labels, node_id, () if is_idle else tasks):
             yield str(container["Id"])

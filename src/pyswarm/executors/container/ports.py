@@ -1,9 +1,9 @@
 """Finds the host addresses of a container's ports.
 
-The engine publishes a port of mode ``host``. The routing mesh opens one of mode ``ingress`` on
-every node, and asks for the task's own address: the container's if this host is its gateway, else a
-port of the loopback interface that the engine forwards to the container (a rootless engine, or one
-in a virtual machine).
+The engine publishes ports in ``host`` mode. The routing mesh opens ports in ``ingress`` mode on
+every node, and needs the task's address. That is the container's address if this host is its
+gateway. Otherwise (with a rootless engine, or one in a virtual machine) it is a loopback port that
+the engine forwards to the container.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def port_key(port: PortConfig) -> str:
 def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     """Return the ports for the engine to publish: all of them if there is no mesh."""
     by_port: dict[str, list[dict[str, str]]] = {}
-    has_mesh = bool(task.host_env)  # which says where a program of the host may listen
+    has_mesh = bool(task.host_env)  # host_env is set only if the node has a routing mesh
     for port in task.task.endpoint.ports if task.task.endpoint else ():
         if has_mesh and port.publish_mode is PublishMode.INGRESS:
             binding = {"HostIp": LOOPBACK, "HostPort": ""}
@@ -43,12 +43,12 @@ def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     ports = []
     for name, published in fields(details, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
-        wide = [binding for binding in items(published) if binding.get("HostIp") != LOOPBACK]
+        public = [binding for binding in items(published) if binding.get("HostIp") != LOOPBACK]
         for port in sorted(
-            {int(binding["HostPort"]) for binding in wide if binding.get("HostPort")}
+            {int(binding["HostPort"]) for binding in public if binding.get("HostPort")}
         ):
-            kind = Protocol(protocol or "tcp")
-            ports.append(PortConfig(int(target), port, kind, PublishMode.HOST))
+            port_protocol = Protocol(protocol or "tcp")
+            ports.append(PortConfig(int(target), port, port_protocol, PublishMode.HOST))
     return tuple(ports)
 
 
@@ -68,7 +68,7 @@ def address_of_port(details: Mapping[str, Any], port: int, protocol: str) -> tup
 
 
 def _is_host_address(address: str) -> bool:
-    """Return whether this host has an address."""
+    """Return whether the address belongs to an interface of this host."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:

@@ -1,8 +1,8 @@
 """Pulls images, one at a time for each image, and reports progress.
 
 Tasks that need an image that is being pulled wait for it and receive its progress. If the task that
-pulls is cancelled, a waiting one continues. A task with other credentials asks the registry again,
-which is quick, since the layers exist.
+started the pull is cancelled, a waiting task takes over. A task with other credentials asks the
+registry again, which is quick, since the layers exist.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ class PullProgress:
         status, layer = str(message.get("status")), str(message.get("id"))
         if status not in LAYER:
             return
-        response = fields(message, "progressDetail")
+        detail = fields(message, "progressDetail")
         known = self._bytes.setdefault(layer, 0)
         if status == "Downloading":
-            self._bytes[layer] = max(known, int(response.get("current") or 0))
+            self._bytes[layer] = max(known, int(detail.get("current") or 0))
         if status in DOWNLOADED:
             self._complete_layers.add(layer)
-            self._bytes[layer] = max(known, int(response.get("total") or 0))
+            self._bytes[layer] = max(known, int(detail.get("total") or 0))
 
     def __str__(self) -> str:
         if not self._bytes:
@@ -104,7 +104,8 @@ class Pulls:
         return pull.problem
 
     async def _pull(self, image: ImageReference, pull: _Pull, silence_s: float) -> str:
-        """Pull the image. An engine answers 200 first, and then perhaps with an error."""
+        """Pull the image. The engine responds with 200 at once, and reports errors in the
+        stream."""
         query = {"fromImage": image.name, "tag": image.digest or image.tag}
         headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
         with trio.move_on_after(silence_s) as silence:

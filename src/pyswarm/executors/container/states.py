@@ -28,19 +28,19 @@ def has_ended(state: Mapping[str, Any]) -> bool:
 
 
 def exit_status(details: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
-    """Return how a container has ended."""
+    """Return the exit code and reason of a container that has exited."""
     state = fields(details, "State")
     if state.get("Status") == "created":
         return Exited(KILLED, "the engine no longer knows its exit status")
     code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
-    may_be_untold = is_podman and code == KILLED and fields(details, "HostConfig").get("Memory")
-    if state.get("OOMKilled") or (may_be_untold and was_oom_killed(str(details["Id"]))):
+    may_be_unreported = is_podman and code == KILLED and fields(details, "HostConfig").get("Memory")
+    if state.get("OOMKilled") or (may_be_unreported and was_oom_killed(str(details["Id"]))):
         reason = OUT_OF_MEMORY
     return Exited(code, reason)
 
 
 def start_status(details: Mapping[str, Any]) -> Started:
-    """Return how a container has started."""
+    """Return the id, pid and published ports of a container that has started."""
     pid = int(fields(details, "State").get("Pid") or 0)
     return Started(str(details["Id"]), pid, host_ports(details))
 
@@ -52,7 +52,8 @@ def gone_error(task_id: str) -> TaskGone:
 
 @contextmanager
 def engine_errors(kind: type[TaskRejected] | type[TaskFailed]) -> Iterator[None]:
-    """Translate an engine's errors: a refusal ends the task, a missing answer may be temporary."""
+    """Translate an engine's errors: a refusal becomes ``kind``, which ends the task, and an
+    unreachable engine becomes a temporary failure."""
     try:
         yield
     except (TaskFailed, TaskRejected, TaskGone, TemporaryFailure):

@@ -1,9 +1,9 @@
 """Keeps secrets and configs in the memory of the engine's host until their container has started.
 
-They are files in a tmpfs, each bound to its place in the container. As soon as the container runs,
-their names are removed, and the kernel keeps the contents for the container alone: nothing on the
-host leads to them any more, whatever happens to the node. An engine on another host cannot see
-them.
+They are files in a tmpfs, each bind-mounted at its target in the container. As soon as the
+container runs, they are unlinked, and the kernel keeps the contents for the container alone:
+nothing on the host leads to them any more, whatever happens to the node. An engine on another host
+cannot see them.
 
 Docker binds all sources again for each ``docker cp``, and fails if one is missing. So a placeholder
 takes each name. It is a socket, not an empty file: a container that somebody starts again by hand
@@ -41,7 +41,8 @@ class TaskFiles:
         """Write the files of a task. Return their paths on the host by their paths in the
         container.
 
-        Raises :class:`TaskRejected` if there is no memory for them, or no right to set an owner.
+        Raises :class:`TaskRejected` if there is no tmpfs for them, or no permission to set their
+        owner.
         """
         paths: dict[str, str] = {}
         for file in files:
@@ -84,14 +85,14 @@ class TaskFiles:
         sweep(MEMORY_PLACE)
 
     def forget(self, task_id: str) -> None:
-        """Remove the names of a task's files; a running container keeps the contents."""
+        """Unlink a task's files; a running container keeps the contents."""
         for root in (self._root, *self._earlier_roots.values()):
             if root.path is not None:
                 shutil.rmtree(root.path / task_id, ignore_errors=True)
 
     def leave_placeholders(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Make placeholders for the files of the container that the engine describes as
-        ``details``. Errors are ignored: only copies need them."""
+        ``details``. Errors are ignored, because only ``docker cp`` needs placeholders."""
         for mount in items(details.get("Mounts")):
             source = Path(mount.get("Source") or "")
             for directory in source.parents:

@@ -58,8 +58,9 @@ class EngineVolumes:
 
 
 async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
-    """Create the volumes for which a task sets a driver, options or labels; an existing one stays
-    as it is. Docker would do so with the container; Podman silently creates a plain one.
+    """Create the volumes for which a task sets a driver, options or labels; existing volumes stay
+    unchanged. Docker would create them together with the container, but Podman silently creates
+    volumes without these settings.
 
     Raises :class:`TaskRejected` for a missing directory of the host, which Podman would create.
     """
@@ -85,8 +86,8 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
 
 
 def _check_source(client: EngineClient, mount: Mount) -> None:
-    is_made = mount.bind is not None and mount.bind.create_mountpoint
-    if not client.is_podman or not client.address.socket or is_made:
+    creates_source = mount.bind is not None and mount.bind.create_mountpoint
+    if not client.is_podman or not client.address.socket or creates_source:
         return
     if not os.path.lexists(mount.source):
         message = f"bind source path does not exist: {mount.source}"

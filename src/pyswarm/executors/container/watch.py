@@ -1,7 +1,8 @@
 """Watches an engine's events with one stream for all tasks.
 
 An event is only a hint to ask the engine for the current state. So an event that is missed while
-the stream is down costs nothing: after a reconnect, every waiting task asks.
+the stream is down costs nothing: after a reconnect, every waiting task inspects its container
+again.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ PING_INTERVAL_S = 5.0
 REFRESH_S = 60.0  # the interval between two descriptions, which are expensive for Podman
 
 RECHECK_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)
-"""Pauses after which all tasks ask again once the stream is open. An engine answers the request
-before it subscribes, and what happens in between has no event."""
+"""Delays after which all tasks inspect their containers again once the stream is open. An engine
+responds to the request before it subscribes, so events in between are lost."""
 
 STATE_EVENTS = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "health_status")
 """Events that may change a container's state. Engines send many others, such as each health
@@ -155,7 +156,7 @@ class EngineWatch:
             self._notify_all()
 
     def _record_outage(self, error: SwarmError) -> None:
-        """Record the latest reason for the loss, and log the first."""
+        """Record the latest reason for the outage. Only the first one is logged."""
         is_new, self.outage = not self.outage, error.message
         if is_new:
             logger.warning("this node takes no tasks until its engine is back: %s", error)

@@ -2,7 +2,7 @@
 
 Version 2 is used where its controllers are available, else version 1. All groups are below the
 node's own group, so that the limits of its systemd unit or container also cover its tasks:
-``OWN/pyswarm-PID-RANDOM/TASK``. The node locks its directory with ``flock``, and a node that starts
+``OWN/pyswarm-PID-RANDOM/TASK``. The node locks its directory with ``flock``, and a starting node
 removes the directories that nobody has locked. A process id could not tell whether a node in
 another pid namespace is alive.
 
@@ -31,8 +31,8 @@ MEMBERSHIP = Path("/proc/self/cgroup")
 PREFIX = "pyswarm-"
 LEAF = "pyswarm.host"
 PERIOD_US = 100_000  # the kernel's default period of CPU time
-QUOTA_MIN_US = 1_000  # the least that the kernel accepts
-ATTEMPTS = 100  # the attempts at a step that fails only if another process interferes
+QUOTA_MIN_US = 1_000  # the smallest quota that the kernel accepts
+ATTEMPTS = 100  # how often to try a step that fails only if another process interferes
 CONTROLLERS = ("cpu", "memory", "pids")
 
 
@@ -188,7 +188,7 @@ class Cgroups:
 
 
 def _own_group(mount: Path, path: str) -> Path:
-    """Return the directory of a group. A container may have its own group mounted as the top."""
+    """Return the directory of a group. A container may have its own group mounted as the root."""
     group = mount / path.lstrip("/")
     if ".." in group.parts or not group.is_dir():
         return mount

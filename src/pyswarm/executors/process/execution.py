@@ -2,8 +2,9 @@
 
 The task's supervisor forks it (:mod:`pyswarm.executors.process.supervisor`), so it ends with the
 task at the latest. Its streams are pipes, or one terminal. The node reads them when a client asks
-for output, and writes as fast as the command reads. So a command without a reader waits, and closed
-streams reach it as signals and errors of the kernel, as when a terminal hangs up.
+for output, and writes as fast as the command reads. So a command blocks while nobody reads its
+output. If its streams are closed, it gets the kernel's usual signals and errors, as when a terminal
+hangs up.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from pyswarm.agent.executor import TaskFailed, TaskRejected
 from pyswarm.ioutil import fork
 from pyswarm.model.engine import Command
 
-CHUNK_BYTES = 65536  # a pipe holds as much
-# the most to read after its exit, since processes that it left behind may write forever
+CHUNK_BYTES = 65536  # the default capacity of a pipe
+# the most to read after a command has exited, since processes that it left behind may write forever
 AFTER_EXIT_BYTES_MAX = 1 << 20
 MESSAGE_BYTES_MAX = 4096
 KILLED = 128 + signal.SIGKILL
@@ -170,18 +171,18 @@ class Execution:
         assert self.exit_code is not None
         return self.exit_code
 
-    # -- its streams
+    # -- streams
 
     async def read(self) -> tuple[str, bytes] | None:
         """Return the next output and its stream, or None at the end."""
         while True:
-            is_over = self._ended.is_set()
+            has_exited = self._ended.is_set()
             for name, fd in list(self._outputs.items()):
                 data = self._read_some(name, fd)
                 if data:
-                    self._bytes_after_exit -= len(data) if is_over else 0
+                    self._bytes_after_exit -= len(data) if has_exited else 0
                     return name, data
-            if is_over:
+            if has_exited:
                 return None
             await self._wait_readable()
 
@@ -218,14 +219,14 @@ class Execution:
         """Write input as fast as the command reads it; b"" closes the input."""
         if not data and not self._tty:
             self._close_stdin()
-        left = memoryview(data)
-        while left and self._stdin >= 0:
+        remaining = memoryview(data)
+        while remaining and self._stdin >= 0:
             try:
-                left = left[os.write(self._stdin, left) :]
+                remaining = remaining[os.write(self._stdin, remaining) :]
             except BlockingIOError:
                 await trio.lowlevel.wait_writable(self._stdin)
             except OSError:
-                self._close_stdin()  # it reads no more
+                self._close_stdin()  # the command has closed its input
 
     def resize(self, rows: int, columns: int) -> None:
         """Resize the terminal, if there is one."""

@@ -1,10 +1,10 @@
 """Runs tasks as operating system processes of this host, without containers.
 
 Each task runs under a small supervisor process (:mod:`pyswarm.executors.process.supervisor`), which
-ensures that no process of a task survives the task, and no task its node, except under live restore
-(:mod:`pyswarm.executors.process.survivors`). A task shares the host's file tree, network and
-process table. Fields that need namespaces (mounts, a read-only root, its own address) are refused
-where ignoring them would be wrong, and ignored where they only restrict the task.
+ensures that no process outlives its task, and that no task outlives its node, except under live
+restore (:mod:`pyswarm.executors.process.survivors`). A task shares the host's file tree, network
+and process table. Fields that need namespaces (mounts, a read-only root, its own address) are
+refused where ignoring them would be wrong, and ignored where they only restrict the task.
 ``docs/executors.md`` lists both.
 
 Blocking work (starting processes, files, the user database) runs in threads that live as long
@@ -134,7 +134,7 @@ class ProcessExecutor(Recreatable):
         self._hostname = hostname
         self._labels = dict(labels or {})
         self._resources = partial(host_resources, cpus, memory_bytes, tuple(generic))
-        self._resources()  # invalid amounts are refused here
+        self._resources()  # raises now if an amount is invalid
         self._confined = can_make_namespaces()
         limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
         limits.sweep()
@@ -210,7 +210,8 @@ class ProcessExecutor(Recreatable):
         """Adopt the tasks that earlier nodes left, or remove them if the node has left its swarm.
 
         Tasks that are not among ``tasks`` are adopted too, because the node may have been killed
-        before it had saved them. It removes them if the swarm does not assign them again.
+        before it had saved them. The node removes such tasks if the swarm does not assign them
+        again.
         """
         for task_id in await self._adopt():
             if task_id not in tasks:
@@ -238,7 +239,7 @@ class ProcessExecutor(Recreatable):
             os.close(namespace)
 
     async def _adopt(self) -> list[str]:
-        """Adopt the tasks of earlier nodes, once. Return the ids of those that were lost."""
+        """Adopt the tasks of earlier nodes, once. Return the ids of the tasks that were lost."""
         if self._has_searched or not (self._live_restore or self._directories.all_live()):
             return []
         self.use_state_dir(None)
@@ -285,7 +286,8 @@ class ProcessExecutor(Recreatable):
             secrets = Path(running[0].task.launch.kept[0])
             await self._files.run(self._directories.resume_secrets, secrets, self._adopted)
             trio.lowlevel.spawn_system_task(_hide_sockets, running)
-            for name in sorted({name for other in running for name in other.private_volumes}):
+            private_volumes = {name for survivor in running for name in survivor.private_volumes}
+            for name in sorted(private_volumes):
                 logger.warning(
                     "the tmpfs volume %s cannot be restored: surviving tasks keep its contents, "
                     "but new tasks get an empty one",
@@ -483,7 +485,7 @@ class ProcessExecutor(Recreatable):
             while not self._removals.is_idle:
                 await self._removals.run(lambda: None)
             await self._files.run(self._directories.close)
-            if self._has_searched:  # earlier nodes kept these for tasks that may have ended since
+            if self._has_searched:  # adopted tasks may have left temporary files and cgroups
                 await self._files.run(sweep_host)
                 await self._files.run(self._preparer.limits.sweep)
             await self._files.run(self._preparer.limits.close)
@@ -539,14 +541,14 @@ class ProcessExecutor(Recreatable):
             attachment = await task.context.attach()
             namespace_fds, task.address = (attachment.namespace,), attachment.address
             namespace_fds += (attachment.owner,) if attachment.owner >= 0 else ()
-        hold = await self._mounts.hold(task.uses)
+        lease = await self._mounts.hold(task.uses)
         try:
-            self._check_may_start(task)  # a file server may have been slow
-            task.process = await self._start_supervised(launch, hold, namespace_fds)
+            self._check_may_start(task)  # again, since mounting may have taken a long time
+            task.process = await self._start_supervised(launch, lease, namespace_fds)
         finally:
-            hold.close()
+            lease.close()
             if task.process is None:
-                hold.release()
+                lease.release()
         task.begun.set()
 
     def _check_may_start(self, task: ProcessTask) -> None:
@@ -554,14 +556,14 @@ class ProcessExecutor(Recreatable):
             raise TaskFailed("the task was stopped before it was started")
 
     async def _start_supervised(
-        self, launch: Launch, hold: MountLease, namespace_fds: tuple[int, ...]
+        self, launch: Launch, lease: MountLease, namespace_fds: tuple[int, ...]
     ) -> SupervisedTask:
-        """Wait for a supervised task. Closing the executor waits for this."""
+        """Start the task's supervisor. :meth:`aclose` waits for the launches in progress."""
         self._launching += 1
         self._launched = trio.Event()
         try:
             return await SupervisedTask.launch(
-                launch, self._launcher, (*hold.descriptors, *namespace_fds), on_end=hold.release
+                launch, self._launcher, (*lease.descriptors, *namespace_fds), on_end=lease.release
             )
         finally:
             self._launching -= 1
@@ -569,7 +571,8 @@ class ProcessExecutor(Recreatable):
                 self._launched.set()
 
     async def _kill_task(self, task: ProcessTask) -> None:
-        """Kill a task's processes. A task that has not started never will."""
+        """Kill a task's processes. A task that has not started yet can no longer be started
+        afterwards."""
         process = task.process
         task.begun.set()
         if process is None:
@@ -605,7 +608,7 @@ def check_directory(path: str) -> None:
 def host_resources(
     cpus: float | None, memory_bytes: int | None, generic: Sequence[GenericResource]
 ) -> Resources:
-    """Return the resources for the scheduler: the given ones, or the host's."""
+    """Return the resources for the scheduler: the given amounts, or by default the host's."""
     if cpus is None:
         affinity = getattr(os, "sched_getaffinity", None)
         cpus = float(len(affinity(0)) if affinity else os.cpu_count() or 1)

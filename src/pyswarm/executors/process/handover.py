@@ -27,15 +27,16 @@ CHECK_S = 5.0  # how often a supervisor without a node checks that it can still 
 
 
 class Handover:
-    """The supervisor's end. ``kept`` are temporary directories that the task needs."""
+    """The supervisor's side of live restore. ``kept`` are temporary directories that the task
+    needs."""
 
     def __init__(
         self, directory: str, kept: "list[str]", record: str, stop_signal: int, grace_s: float
     ) -> None:
         self.stop_signal = stop_signal
         self.grace_s = grace_s
-        self.inode: int = 0  # of the socket
-        self.due_at: float = 0.0  # of the next check, or of the end of the grace period
+        self.inode: int = 0  # the socket's inode
+        self.due_at: float = 0.0  # the time of the next check, or of the end of the grace period
         self.is_abandoned: bool = False
         self.directory = directory
         self.kept = kept
@@ -99,7 +100,8 @@ class Handover:
         return min(max(self.due_at - time.monotonic(), 0.0), CHECK_S)
 
     def note(self, message: str) -> None:
-        """Remember a message about the task's start or end. Save all of them after the last."""
+        """Remember a message about the task's start or end. Save all messages once the task has
+        ended."""
         self.outcome += message + "\n"
         if message.startswith("pid"):
             return

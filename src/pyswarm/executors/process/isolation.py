@@ -1,8 +1,9 @@
 """Decides how a task is isolated from its node's keys and sockets and from other tasks' secrets.
 
-A node that runs as root covers these paths in the task's mount namespace. Any other node does the
-same inside a user namespace, or else denies access with Landlock. This module chooses the method
-and adds the paths to the task's plan; :mod:`.sandbox` applies the plan in the task's process.
+A node that runs as root hides the paths of these files by mounting over them in the task's mount
+namespace. Any other node does the same inside a user namespace, or else denies access with
+Landlock. This module chooses the method and adds the paths to the task's plan; :mod:`.sandbox`
+applies the plan in the task's process.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from pathlib import Path
 
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.ioutil import private_paths
-from pyswarm.ioutil.capabilities import effective
+from pyswarm.ioutil.capabilities import effective as effective_capabilities
 from pyswarm.ioutil.programs import source
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -29,8 +30,8 @@ NODE_FILES = frozenset(
     {"keys", "state", "raft", "certificates", "lock", "host", "page-address", "control"}
     | {"backup", "tasks", "volumes"}
 )
-"""The names, up to the first dot, of what a node keeps in its state directory. Anything else there
-belongs to the user, and tasks still see it."""
+"""The files and directories that a node keeps in its state directory, without their extensions.
+Anything else there belongs to the user, and tasks still see it."""
 
 # the most entries that stay visible in one state directory; each needs a mount
 USER_FILES_MAX = 256
@@ -47,7 +48,8 @@ NO_MOUNTS: dict[str, object] = {
     "staging": "",
     "follows_host": True,
 }
-"""The plan of a task that asks for nothing. It still sees what the host mounts later."""
+"""The plan for a task that needs no sandbox features. Later mounts on the host still propagate to
+it."""
 
 
 class Method(enum.StrEnum):
@@ -61,13 +63,13 @@ class Method(enum.StrEnum):
 
 @cache
 def find_method(python: str, uid: int, is_privileged: bool) -> Method:
-    """Return the best method that works for this user, and warn once if it falls short. Blocks.
+    """Return the best method that works for this user, and warn once if it is incomplete. Blocks.
 
     ``is_privileged`` says whether the node may create namespaces.
     """
     method = Method.MOUNTS if is_privileged else Method.USER_NAMESPACE
     # In a user namespace, tasks would lose the node's capabilities and could not change users.
-    allows_namespaces = is_privileged or (uid != 0 and not effective())
+    allows_namespaces = is_privileged or (uid != 0 and not effective_capabilities())
     version = 0
     if sys.platform == "linux":
         from pyswarm.executors.process import landlock
@@ -105,7 +107,8 @@ def _is_usable(python: str, method: Method) -> bool:
 def with_isolation(
     plan: str, method: Method, hidden: Iterable[Path], own_paths: Sequence[str], *, may_trace: bool
 ) -> str:
-    """Return the plan with the paths to hide: ``hidden``, and those of this process's nodes.
+    """Return the plan with the paths to hide: ``hidden``, and the private paths of this process's
+    nodes.
 
     ``own_paths`` are the paths that the task must still see. With ``may_trace`` the task may
     inspect other processes. Blocks on the disk.
@@ -126,12 +129,13 @@ def with_isolation(
             for path in visible
             if not any(_is_inside(hidden_path, path) for hidden_path in hide)
         ]
-    more = {"isolation": method, "hide": sorted(hide), "keep": visible, "may_trace": may_trace}
-    return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **more})
+    isolation = {"isolation": method, "hide": sorted(hide), "keep": visible, "may_trace": may_trace}
+    return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **isolation})
 
 
 def is_above_private_path(directory: str) -> bool:
-    """Return whether Landlock would keep a task from reading new files in ``directory``."""
+    """Return whether ``directory`` contains a node's private path, at any depth. Landlock then
+    keeps a task from reading files that are created directly in ``directory``."""
     real = os.path.realpath(directory)
     return any(_is_inside(path, real) for path in private_paths.registered())
 

@@ -35,7 +35,8 @@ PROGRAMS = (
 """The programs that a zygote receives, in this order."""
 
 ATTEMPTS = 2
-"""The first zygote may have been killed. If a new one is gone at once, another would not help."""
+"""One retry, because the current zygote may have been killed. If a new zygote dies at once, a third
+would not help."""
 
 
 IDLE_MAX = 16  # the most supervisors that wait for another task; each uses about 1.5 MB
@@ -66,7 +67,7 @@ class ZygoteClient:
             raise
         self._socket = ours
         restore_limit(self._process.pid)
-        with suppress(OSError):  # it ended at once: the first request will fail
+        with suppress(OSError):  # the zygote exited at once; the first request will fail
             ours.sendall(encode_frame([source(module) for module in PROGRAMS]))
 
     @property
@@ -86,7 +87,7 @@ class ZygoteClient:
                 word, number = self._request("start", theirs.fileno(), *mount_fds).split()
             if word != "pid":
                 raise OSError(int(number), os.strerror(int(number)))
-            with suppress(OSError):  # it ended at once: the reader will see
+            with suppress(OSError):  # the supervisor exited at once; its reader will notice
                 ours.sendall(frame)
         except BaseException:
             ours.close()
@@ -143,7 +144,7 @@ class Launcher:
         return await self.thread.run(self._start, frame, mount_fds)
 
     def keep(self, zygote: ZygoteClient, pid: int, connection: socket.socket) -> bool:
-        """Take over an idle supervisor and its socket. Return False if there are enough."""
+        """Take over an idle supervisor and its socket. Return False if the pool is full."""
         if len(self._idle) >= IDLE_MAX:
             return False
         self._idle.append((zygote, pid, connection))

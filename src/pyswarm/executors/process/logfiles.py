@@ -37,7 +37,8 @@ def generations(directory: Path) -> list[int]:
 
 
 class LogReader:
-    """Reads a task's log once. A supervisor understands its :attr:`position`."""
+    """Reads a task's log in one pass. :attr:`position` can be sent to the supervisor, to wait for
+    more output."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -51,7 +52,8 @@ class LogReader:
         return self._generation, self._offset
 
     def begin(self, since: float, tail: int | None) -> tuple[Position, list[LogLine]]:
-        """Return the results of :meth:`seek` and of the first :meth:`read`, which often is all."""
+        """Return the results of :meth:`seek` and of the first :meth:`read`, which is often the
+        whole log."""
         end = self.seek(since, tail)
         return end, self.read(end)
 
@@ -170,15 +172,15 @@ def _offsets_backwards(log: Path) -> Iterator[int]:
 
 def parse(data: bytes) -> tuple[list[LogLine], int]:
     """Return the complete records at the beginning of ``data``, and their length in bytes."""
-    lines, at = [], 0
-    while at + RECORD.size <= len(data):
-        time, stream, size = RECORD.unpack_from(data, at)
-        end = at + RECORD.size + size
+    lines, offset = [], 0
+    while offset + RECORD.size <= len(data):
+        time, stream, size = RECORD.unpack_from(data, offset)
+        end = offset + RECORD.size + size
         if end > len(data) or stream not in _STREAMS:
             break
-        lines.append(LogLine(_STREAMS[stream], time, data[at + RECORD.size : end]))
-        at = end
-    return lines, at
+        lines.append(LogLine(_STREAMS[stream], time, data[offset + RECORD.size : end]))
+        offset = end
+    return lines, offset
 
 
 _DRIVERS = ("", "json-file", "local")

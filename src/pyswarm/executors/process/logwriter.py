@@ -36,8 +36,8 @@ def split_line(line: bytes) -> "list[bytes]":
 class Log:
     """The files that hold a task's output. With ``files_max`` 0 the output is discarded.
 
-    With ``stream_bytes``, files are not deleted by their number. The log then keeps more than that
-    many bytes of the end of each stream, however much is written to the other.
+    With ``stream_bytes``, files are not deleted by their number. The log then keeps enough of each
+    stream's last lines to exceed that many bytes, however much is written to the other stream.
     """
 
     def __init__(
@@ -87,13 +87,14 @@ class Log:
         remove_file(self.path(generation) + ".index")
 
     def trim_streams(self) -> None:
-        """Remove a stream from each file that is followed by enough of that stream."""
+        """Remove a stream's records from each file whose successors hold more than ``stream_bytes``
+        of that stream."""
         later = {1: 0, 2: 0}
         for generation, output in reversed(list(self._output.items())):
             needed = {
-                other_stream: size
-                for other_stream, size in output.items()
-                if later[other_stream] <= self.stream_bytes
+                stream: size
+                for stream, size in output.items()
+                if later[stream] <= self.stream_bytes
             }
             for stream, size in output.items():
                 later[stream] += size
@@ -110,9 +111,9 @@ class Log:
         with open(path, "rb") as old, open(path + ".new", "wb", opener=open_private) as new:
             new.write(old.read(len(MAGIC)))
             while len(header := old.read(RECORD.size)) == RECORD.size:
-                _, its_stream, size = RECORD.unpack(header)
+                _, record_stream, size = RECORD.unpack(header)
                 line = old.read(size)
-                if its_stream == stream:
+                if record_stream == stream:
                     new.write(header + line)
         remove_file(path + ".index")
         os.rename(path + ".new", path)

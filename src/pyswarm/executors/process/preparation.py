@@ -60,7 +60,7 @@ class Preparer:
         container = task.container
         user = find_user(container.user or image.user, container.groups)
         limits = rlimits(container.ulimits)
-        number = stop_signal(container.stop_signal or image.stop_signal)
+        signal_number = stop_signal(container.stop_signal or image.stop_signal)
         driver = task.task.log_driver or task.task.spec.log_driver
         size_max, files_max = log_limits(driver)
         has_own_limits = driver is not None and {"max-size", "max-file"} & driver.options.keys()
@@ -72,9 +72,9 @@ class Preparer:
         cgroups: tuple[str, ...] = ()
         try:
             work = self._directories.make(task.id, user)
-            named = self._directories.write_files(task.id, task.files.values(), user)
-            is_closed = self._confined and not may_enter(work, user)
-            around = self._plan_sandbox(task, user, work, is_closed)
+            file_env = self._directories.write_files(task.id, task.files.values(), user)
+            is_work_unreachable = self._confined and not may_enter(work, user)
+            sandbox = self._plan_sandbox(task, user, work, is_work_unreachable)
             if self.limits.version:
                 cgroups = self.limits.make(task.id, limits_of(task))
             else:
@@ -84,17 +84,17 @@ class Preparer:
             raise
         secrets_dir = self._directories.secrets_dir(task.id)
         paths = [str(work), secrets_dir]
-        paths += () if self._confined else around.env.values()
+        paths += () if self._confined else sandbox.env.values()
         if uses_landlock and is_above_private_path("/tmp"):
-            named["TMPDIR"] = str(work)
+            file_env["TMPDIR"] = str(work)
         privileges = container.privileges
         if container.healthcheck is None and image.healthcheck is not None:
             container = attrs.evolve(container, healthcheck=image.healthcheck)
         check = healthcheck_of(container)
         launch = Launch(
             argv=argv,
-            env=self._environment(task, image, user, {**named, **around.env}),
-            directory=container.dir or image.dir or (WORK if is_closed else str(work)),
+            env=self._environment(task, image, user, {**file_env, **sandbox.env}),
+            directory=container.dir or image.dir or (WORK if is_work_unreachable else str(work)),
             log_dir=str(self._directories.logs(task.id)),
             log_size_max=size_max,
             log_files_max=files_max,
@@ -107,15 +107,21 @@ class Preparer:
             no_new_privileges=privileges is not None and privileges.no_new_privileges,
             oom_score=container.oom_score_adj,
             check=probe_command(check) if check is not None else (),
-            plan=around.plan,
+            plan=sandbox.plan,
             cgroups=cgroups,
             tty=container.tty,
             is_reusable=KEEP_OUTPUT in task.task.service_labels and not self._live_restore,
         )
-        launch.frame()  # refuses here what cannot be encoded for a supervisor
-        seen = tuple(filter(None, paths))
+        launch.frame()  # raises now if a value cannot be encoded for the supervisor
+        visible_paths = tuple(filter(None, paths))
         prepared = ProcessTask(
-            task, launch, number, around.volumes, around.uses, seen, chosen_ports(task)
+            task,
+            launch,
+            signal_number,
+            sandbox.volumes,
+            sandbox.uses,
+            visible_paths,
+            chosen_ports(task),
         )
         return self._make_survivable(prepared) if self._live_restore else prepared
 
@@ -159,7 +165,7 @@ class Preparer:
         return attrs.evolve(task.launch, plan=plan)
 
     def resolve(self, task: ProcessTask, command: Command) -> CommandSpec:
-        """Resolve the user and environment of a command beside a task."""
+        """Resolve the user and environment of a command that is executed in a task."""
         launch, env = task.launch, dict(task.launch.env)
         directory = command.directory or launch.directory
         uid, gid, groups = launch.uid, launch.gid, launch.groups
@@ -178,9 +184,9 @@ class Preparer:
         if command.tty:
             env["TERM"] = "xterm"
         for variable in command.env:
-            name, is_value, value = variable.partition("=")
+            name, has_value, value = variable.partition("=")
             env.pop(name, None)
-            if is_value:
+            if has_value:
                 env[name] = value
         return CommandSpec(command.argv, env, directory, uid, gid, groups)
 
@@ -189,14 +195,14 @@ class Preparer:
         return directory in (WORK, str(self._directories.task(task.context.id) / "work"))
 
     def _plan_sandbox(
-        self, task: TaskContext, user: User, work: Path, is_closed: bool
+        self, task: TaskContext, user: User, work: Path, is_work_unreachable: bool
     ) -> SandboxPlan:
         directories = self._directories
         task_directories = TaskDirectories(
             volumes=directories.volumes,
             directory=directories.task(task.id),
             work=work,
-            is_closed=is_closed,
+            is_closed=is_work_unreachable,
             memory=lambda: directories.memory(task.id, user),
             files={file.path: directories.file(task.id, file) for file in task.files.values()},
         )
@@ -237,14 +243,16 @@ def with_import_path(task: TaskContext) -> TaskContext:
 
 
 def limits_of(task: TaskContext) -> ResourceRequirements:
-    """Return the task's limits; the older of the two fields for processes counts too."""
+    """Return the task's limits; the container's older ``pids_limit`` applies if ``limits.pids`` is
+    not set."""
     wanted = task.task.spec.resources
     pids = wanted.limits.pids or task.container.pids_limit
     return attrs.evolve(wanted, limits=attrs.evolve(wanted.limits, pids=max(pids, 0)))
 
 
 def fallback_rlimits(wanted: ResourceRequirements) -> tuple[tuple[int, int, int], ...]:
-    """Return limits without control groups: memory per process, processes per user."""
+    """Return the rlimits to use where there are no control groups. They limit memory per process,
+    and the number of processes per user."""
     pids = wanted.limits.pids
     memory = wanted.limits.memory_bytes if sys.platform == "linux" else 0
     limits = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))

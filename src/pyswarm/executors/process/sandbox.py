@@ -1,33 +1,34 @@
 """Builds a task's sandbox in its own namespaces: mounts, files, host name and sysctls.
 
 The process that forks supervisors receives this file as source code, and its functions are called
-in the task's own process, before its program: so it uses only the standard library. Everything it
-makes belongs to namespaces that end with the last process in them, so nothing of it can be left on
-the host, however the task or its node ends.
+in the task's own process, before its program: so it uses only the standard library. Everything that
+it creates belongs to namespaces that end with the last process in them, so nothing of it can be
+left on the host, however the task or its node ends.
 
-A mount's target that does not exist on the host is not created there. Instead, a small directory in
-memory covers the target's parent, with every entry of the parent bound to its place
-(:meth:`_Tree.cover`); what a task itself creates in such a directory is lost with the task. Inside
-a volume or a bound directory the target is really created, as a container engine would do.
+A mount's target that does not exist on the host is not created there. Instead, a small tmpfs covers
+the target's parent, with every entry of the parent bind-mounted into it (:meth:`_Tree.cover`); what
+a task itself creates in such a directory is lost with the task. Inside a volume or a bound
+directory the target is really created, as a container engine would do.
 
 The plan is JSON:
 
-- ``hostname``; ``sysctls``; ``ipc``: whether System V and POSIX queues are the task's own;
-- ``network``: the number of a descriptor of its network namespace, -1 for the host's;
-- ``user``: if present, that of the user namespace to enter first;
-- ``read_only``; ``writable``: directories that stay so; ``staging``: an empty directory;
+- ``hostname``; ``sysctls``; ``ipc``: whether the task has its own IPC namespace;
+- ``network``: the index of its network namespace among the passed descriptors, -1 for the host's;
+- ``user``: if present, the index of the user namespace to enter first;
+- ``read_only``; ``writable``: directories that stay writable; ``staging``: an empty directory;
 - ``drop``: capabilities by number;
 - ``isolation``: if present, the method (:mod:`.isolation`) by which the paths ``hide`` are hidden,
   except for ``keep`` inside them; ``may_trace``: whether other processes stay open to inspection;
 - ``follows_host``: if present, the task sees what the host mounts later;
-- ``mounts``, each with ``kind`` (bind, file or tmpfs), ``source`` or ``given`` (the number of a
-  descriptor), ``target``, ``read_only``, ``options``, and for a source:
+- ``mounts``, each with ``kind`` (bind, file or tmpfs), ``source`` or ``given`` (the index of a
+  passed descriptor), ``target``, ``read_only``, ``options``, and for a source:
 
-  - ``subpath``: the part of the source to mount, from which nothing can lead out of it;
+  - ``subpath``: the part of the source to mount, which cannot lead outside the source;
   - ``recursive``: whether mounts below are read-only too: "", "try" or "must";
-  - ``flat``: without what is mounted below;
-  - ``follows``: what the host mounts there later comes too: "", "slave", or "rslave": also further
-    below. With "shared" and "rshared" the host also gets what the task mounts there.
+  - ``flat``: whether submounts are left out;
+  - ``follows``: the mount propagation, "" for private. With "slave", the task sees what the host
+    later mounts there, and with "rslave" also in submounts. With "shared" and "rshared", the task's
+    mounts also propagate to the host.
 """
 
 import ctypes
@@ -41,7 +42,7 @@ CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32
 MS_BIND, MS_MOVE, MS_REC, MS_PRIVATE, MS_SLAVE = 4096, 8192, 16384, 1 << 18, 1 << 19
 MNT_DETACH = 2
-# The same numbers on all machines.
+# These system calls have the same numbers on all architectures.
 SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_OPENAT2, SYS_MOUNT_SETATTR = 428, 429, 437, 442
 SYS_PIVOT_ROOT = {"x86_64": 155, "aarch64": 41, "riscv64": 41}
 OPEN_TREE_CLONE, MOVE_FROM_DESCRIPTOR = 1, 4
@@ -100,7 +101,7 @@ class _Tree:
         self.count: int = 0
 
     def stage(self, options: str) -> str:
-        """Create a directory in memory outside of the task's tree."""
+        """Mount a new tmpfs in the staging directory, and return its path."""
         if not self.count:
             mount("tmpfs", self.staging, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700,size=64k")
         self.count += 1
@@ -110,7 +111,7 @@ class _Tree:
         return path
 
     def cover(self, directory: str) -> None:
-        """Put a directory in memory over one of the host's, with the same entries."""
+        """Mount a tmpfs over a host directory, and bind-mount the directory's entries into it."""
         entries = os.listdir(directory)
         if len(entries) > ENTRIES_MAX:
             raise SandboxError(f"{directory} has too many entries to create a mount point in it")
@@ -149,7 +150,7 @@ class _Tree:
         check_call("pivot_root", libc.syscall(number, b".", b"."))
         check_call("umount", libc.umount2(b".", MNT_DETACH))
         os.chdir("/")
-        self.count = 0  # the staging place is another mount now
+        self.count = 0  # the staging directory is another mount now
 
     def place(self, target: str, is_directory: bool) -> str:
         """Return ``target`` without symbolic links, created if it is missing."""
@@ -171,9 +172,10 @@ class _Tree:
         return path
 
     def is_own(self, directory: str) -> bool:
-        """Return whether new entries may be created there: in memory, or in a volume of the task.
+        """Return whether entries may be created in ``directory``: in a tmpfs or a task's volume.
 
-        A directory in memory counts with what was created in it, not with what is bound below.
+        This includes subdirectories that were created in a tmpfs, but not those that are
+        bind-mounted into it.
         """
         device = os.stat(directory).st_dev
         return any(
@@ -236,8 +238,8 @@ def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
         set_sysctl("/proc/sys/" + name.replace(".", "/"), value)
     tree = _Tree(plan["staging"])
     sources = [
-        following[number] if number in following else open_source(one, mount_fds)
-        for number, one in enumerate(plan["mounts"])
+        following[number] if number in following else open_source(planned_mount, mount_fds)
+        for number, planned_mount in enumerate(plan["mounts"])
     ]
     if plan["read_only"]:
         for path in plan["writable"]:
@@ -359,7 +361,8 @@ def open_source(planned: "dict[str, object]", mount_fds: "list[int]") -> int:
 def clone_following_mounts(
     mounts: "list[dict[str, Any]]", propagations: "tuple[str, str]"
 ) -> "dict[int, int]":
-    """Return the mounts that paths belong to, by their numbers."""
+    """Clone the planned mounts that have one of these propagation modes. Return their descriptors
+    by their index in ``mounts``."""
     return {
         number: clone_following(
             str(planned["source"]), flat=planned["flat"], is_shared="shared" in propagations
@@ -416,8 +419,8 @@ def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
         flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | os.O_CLOEXEC | (0 if flat else AT_RECURSIVE)
         descriptor: int = libc.syscall(SYS_OPEN_TREE, path_fds[-1], b"", flags)
     finally:
-        for mount_point in path_fds:
-            os.close(mount_point)
+        for fd in path_fds:
+            os.close(fd)
     check_call(f"mount {source}", min(descriptor, 0))
     return descriptor
 
@@ -447,9 +450,8 @@ def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
         path = tree.place(target, is_directory)
         attach(source, path)
         if planned["follows"] in ("slave", "shared"):
-            for point in {
-                mount_point for mount_point, _ in mount_points() if is_inside(mount_point, path)
-            } - {path}:
+            submounts = {point for point, _ in mount_points() if is_inside(point, path)} - {path}
+            for point in submounts:
                 mount("", point, "", MS_PRIVATE)
         if is_directory and not planned["read_only"]:
             tree.own.append(path)
@@ -468,7 +470,7 @@ def join(pid: int, text: str) -> None:
     kinds = {"mnt": CLONE_NEWNS, "uts": CLONE_NEWUTS, "ipc": CLONE_NEWIPC, "net": CLONE_NEWNET}
     for name, kind in () if is_landlock_only(plan) else {"user": CLONE_NEWUSER, **kinds}.items():
         if os.path.samefile(f"/proc/{pid}/ns/{name}", f"/proc/self/ns/{name}"):
-            continue  # that of the host
+            continue  # the task shares this namespace with the host
         descriptor = os.open(f"/proc/{pid}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
         check_call("setns", libc.setns(descriptor, kind))
         os.close(descriptor)

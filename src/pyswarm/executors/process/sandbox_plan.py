@@ -41,7 +41,7 @@ PRIVATE_PROPAGATIONS = ("", "rprivate", "private")
 FOLLOWING_PROPAGATIONS = ("slave", "rslave", "shared", "rshared")
 
 MOUNTED_MAX = 200
-"""The most volumes of one task with a file system to mount: each takes a thread and a
+"""How many volumes of one task may need a file system mounted. Each takes a thread and a
 descriptor."""
 
 PlannedMount: TypeAlias = dict[str, str | bool | int]
@@ -54,7 +54,7 @@ class TaskDirectories:
 
     volumes: Volumes
     directory: Path
-    """The task's own, on disk."""
+    """The task's own directory on disk."""
     work: Path
     """The task's working directory, unless the service sets one."""
     is_closed: bool
@@ -67,7 +67,8 @@ class TaskDirectories:
 
 @attrs.frozen
 class SandboxPlan:
-    """``plan`` is the sandbox's, or ""; ``env`` tells the task where its mounts are."""
+    """``plan`` is the JSON for :mod:`.sandbox`, or "" for no sandbox; ``env`` tells the task where
+    its mounts are."""
 
     plan: str = ""
     env: Mapping[str, str] = attrs.field(factory=dict)
@@ -155,7 +156,7 @@ def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) 
 
 
 def _volume_mounts(mounts: list[PlannedMount], volumes: Volumes) -> tuple[VolumeMount, ...]:
-    """Return the volumes that need a mounted file system. Others are checked now."""
+    """Return the volumes that need a mounted file system, and check the other volumes' subpaths."""
     uses: list[VolumeMount] = []
     for mount in mounts:
         if not mount["volume"]:
@@ -276,7 +277,7 @@ def _bind_options(mount: Mount) -> PlannedMount:
 
 
 def _tmpfs(mount: Mount) -> str:
-    """Return the kernel's options of a tmpfs. Defaults: mode 1777, no programs."""
+    """Return the kernel's options of a tmpfs. The defaults are mode 1777 and ``noexec``."""
     options = mount.tmpfs
     if options is None:
         return "mode=1777,noexec"
@@ -296,16 +297,17 @@ def _check_namespaced(name: str, namespaced: tuple[str, ...]) -> bool:
     return True
 
 
-# -- names
+# -- name resolution
 
 
 def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[PlannedMount]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
-    network: it finds others by these files (:mod:`pyswarm.dataplane.hosts_files`)."""
+    network: it resolves other tasks' names through these files
+    (:mod:`pyswarm.dataplane.hosts_files`)."""
     container, planned = task.container, []
     dns = container.dns
     server, _, port = task.env.get("PYSWARM_DNS", "").rpartition(":")
-    dns_server = server if port == "53" else ""  # such a file cannot name another port
+    dns_server = server if port == "53" else ""  # resolv.conf cannot name another port
     shared_hosts = task.env.get("PYSWARM_HOSTS", "")
     lacks_hostname = container.hostname and os.path.basename(shared_hosts) != task.id
     if shared_hosts and not (dns_server and lacks_hostname):
@@ -324,8 +326,9 @@ def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[Pla
 
 
 def resolver_file(container: ContainerSpec, server: str = "") -> str:
-    """Return the text of ``/etc/resolv.conf``; the host's, unless the service sets it. ``server``
-    is the task's own DNS server, which forwards to the others and knows names without dots."""
+    """Return the text of ``/etc/resolv.conf``; the host's settings apply unless the service
+    overrides them. ``server`` is the task's own DNS server, which forwards to the upstream servers
+    and resolves names without dots."""
     from pyswarm.dataplane.dns import ResolvFile  # this package is slow to import
 
     dns = container.dns or DNSConfig()

@@ -44,11 +44,11 @@ TASK_TOKEN_VARIABLE = "PYSWARM_MARK"
 supervisor was killed. The task's id would not do: a spec may set it, and a program may repeat
 it."""
 
-NO_PROCESS = -1  # in place of the id of a supervisor that has long ended
+NO_PROCESS = -1  # the pid of a supervisor that is gone, or no longer belongs to the task
 
 OUT_OF_MEMORY = "out of memory"
 EXHAUSTED = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
-"""Errors that may pass when other processes release resources."""
+"""Errors that may go away when other processes release resources."""
 
 
 @contextmanager
@@ -93,11 +93,13 @@ class Launch:
     """What the supervisor tells a later node about the task."""
     stop_signal: int = 0
     grace_s: float = 0.0
-    """How the supervisor stops a task that no later node can find."""
+    """The signal and grace period with which the supervisor stops a task that no later node can
+    find."""
     log_stream_bytes: int = 0
     """If set, the log keeps this much of each stream, in as many files as that takes."""
     is_reusable: bool = False
-    """Whether the supervisor stays for another task. That pays for jobs, which are often short."""
+    """Whether the supervisor stays for another task. This is worthwhile for jobs, which are often
+    short."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -133,7 +135,7 @@ class Launch:
 
 
 class _Probe:
-    """A health check in progress. One without an answer has failed."""
+    """A health check in progress. It counts as failed until the supervisor reports a result."""
 
     def __init__(self) -> None:
         self.answered = trio.Event()
@@ -153,7 +155,7 @@ class SupervisedTask:
         line: socket.socket,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
-        """Begin to read from the supervisor ``pid``. An adopted one has no ``zygote``."""
+        """Begin to read from the supervisor ``pid``. An adopted supervisor has no ``zygote``."""
         self._outlives_node = zygote is None or bool(launch.live_dir)
         self._is_detached = self._is_idle = False
         self._on_end = on_end
@@ -168,10 +170,10 @@ class SupervisedTask:
         self.exited: Exited | None = None
         self._error: TaskFailed | None = None
         self._probes: dict[int, _Probe] = {}
-        self._probed = 0
+        self._probe_count = 0
         self.probe_output: str = ""  # the end of what the last health check printed
         self._executions: dict[int, Execution] = {}
-        self._executed = 0
+        self._execution_count = 0
         self._program = launch.argv[0]
         self._check = "".join(launch.check[:1])
         self._token = f"{TASK_TOKEN_VARIABLE}={launch.env.get(TASK_TOKEN_VARIABLE)}"
@@ -191,8 +193,8 @@ class SupervisedTask:
         of the task is left.
         """
         with exhaustion_is_temporary():
-            zygote, pid, line = await launcher.start(launch.frame(), mount_fds)
-        return cls(launch, launcher, zygote, pid, line, on_end)
+            zygote, pid, connection = await launcher.start(launch.frame(), mount_fds)
+        return cls(launch, launcher, zygote, pid, connection, on_end)
 
     @classmethod
     def adopt(
@@ -233,8 +235,8 @@ class SupervisedTask:
 
     async def probe(self) -> int:
         """Run the health check; return its exit code. Cancellation ends it."""
-        self._probed += 1
-        number = self._probed
+        self._probe_count += 1
+        number = self._probe_count
         probe = self._probes[number] = _Probe()
         if self.is_live:
             self._send_command(f"probe {number}\n")
@@ -254,8 +256,8 @@ class SupervisedTask:
         """Run a command beside the task; return once it has started. Raises ``CommandFailed``."""
         frame = start.frame()
         execution = Execution(command)
-        self._executed += 1
-        number = self._executed
+        self._execution_count += 1
+        number = self._execution_count
         try:
             if not self.is_live:
                 raise TaskFailed("the task has ended")
@@ -281,7 +283,7 @@ class SupervisedTask:
         """Kill the task and all its descendants at once.
 
         This closes our half of the socket, as the end of the node does too. It works whatever the
-        supervisor is doing. One that outlives its node needs a command as well.
+        supervisor is doing. A supervisor that outlives its node also needs the ``kill`` command.
         """
         if self._is_idle:
             return
@@ -376,8 +378,8 @@ class SupervisedTask:
                 self._log_grew.set()
 
     def _reap_supervisor(self) -> None:
-        """Reap the supervisor. Kill the rest of its task if it was killed, or could not adopt
-        the task's orphans, which only Linux allows."""
+        """Reap the supervisor. Kill the task's remaining processes if the supervisor was killed, or
+        if it could not be their subreaper, which only Linux supports."""
         was_killed = self.exited is None and self._error is None
         if was_killed and self._zygote is not None:
             self._zygote.kill(self.supervisor_pid)

@@ -3,8 +3,8 @@
 The process that is forked for each task (:mod:`.zygote`) receives this file as source code, so it
 uses only a few standard modules. The supervisor
 
-- leads a session of its own and is *subreaper*: orphaned processes of the task become its children,
-  so that all of them can be found and ended with the task;
+- leads a session of its own and is a *subreaper*: orphaned processes of the task become its
+  children, so that all of them can be found and ended with the task;
 - ends with its node: when the node closes the socket, or the thread that started this process ends
   (a parent-death signal), everything below is killed, then its secret files are removed. Under live
   restore it waits for the next node instead (:mod:`.handover`);
@@ -12,10 +12,10 @@ uses only a few standard modules. The supervisor
 - writes what the task prints to log files that are rotated by size (:mod:`.logwriter`).
 
 Only Linux has subreapers and parent-death signals. Elsewhere the supervisor kills the process
-groups that it has started, and its node kills what has left them.
+groups that it has started, and its node kills the processes that have left those groups.
 
-Descriptor 0 is the socket to the node. The node first sends a frame (four bytes of length, then
-fields with NUL between, see :func:`read_frame`), then commands, one a line:
+Descriptor 0 is the socket to the node. The node first sends a frame (a four-byte length, then
+NUL-separated fields, see :func:`read_frame`), then commands, one per line:
 
 - ``signal N`` and ``kill``: send this signal, or SIGKILL, to the task's main process;
 - ``probe N`` and ``unprobe N``: run the task's health check, or end it, answered by ``probed N CODE
@@ -25,7 +25,7 @@ fields with NUL between, see :func:`read_frame`), then commands, one a line:
   frame (:meth:`Supervisor.become_command`) over the socket, and reads from it why the program could
   not start, or nothing;
 - ``hide``: hide the node's sockets from the task again, after a new node has recreated them;
-- ``tell GENERATION OFFSET``: answer ``news`` when the log goes beyond this.
+- ``tell GENERATION OFFSET``: answer ``news`` when the log grows beyond this position.
 
 The supervisor also sends ``pid N`` or ``error STEP ERRNO`` once, and ``exit CODE`` when all
 processes have ended and the log is complete.
@@ -56,10 +56,10 @@ if TYPE_CHECKING:
 IS_LINUX = sys.platform == "linux"
 CHUNK_BYTES = 65536
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 36, 38
-PROBE_BYTES_MAX = 1000  # of a health check's output
+PROBE_BYTES_MAX = 1000  # how much of a health check's output is kept
 CONTROL = 0
 COMMAND_DESCRIPTORS = 4
-DESCRIPTORS_MAX = 16  # received with one read
+DESCRIPTORS_MAX = 16  # the most descriptors that one read receives
 CANNOT_RUN = 126  # the code of shells and Docker for a program that cannot run
 
 # The zygote computes these once. After a fork, every object that is touched costs a copied page.
@@ -76,37 +76,37 @@ def prctl(option: int, value: int) -> None:
 
 
 class Supervisor:
-    """One task from start to end."""
+    """Supervises one task from its start to its exit."""
 
     def __init__(
         self, fields: "list[str]", sandbox: "dict[str, Any]", mount_fds: "list[int]"
     ) -> None:
         self.sandbox = sandbox
         self.given = mount_fds
-        take = iter(fields)
-        self.secrets_dir: str = next(take)
-        log = next(take), int(next(take)), int(next(take))
-        self.directory: str = next(take)
-        self.uid: int = int(next(take))
-        self.gid: int = int(next(take))
-        self.groups: list[int] = parse_numbers(next(take))
+        values = iter(fields)
+        self.secrets_dir: str = next(values)
+        log = next(values), int(next(values)), int(next(values))
+        self.directory: str = next(values)
+        self.uid: int = int(next(values))
+        self.gid: int = int(next(values))
+        self.groups: list[int] = parse_numbers(next(values))
         self.limits: list[tuple[int, ...]] = [
-            tuple(map(int, x.split(":"))) for x in next(take).split(",") if x
+            tuple(map(int, x.split(":"))) for x in next(values).split(",") if x
         ]
-        self.no_new_privileges: bool = next(take) == "1"
-        self.oom_score: str = next(take)
-        self.tty: bool = next(take) == "1"
-        self.log: Log = Log(*log, self.tty, int(next(take)))
-        self.plan: str = next(take)
-        self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
-        live = next(take), [path for path in next(take).split("\n") if path], next(take)
-        stop = int(next(take)), float(next(take))
-        self.is_reusable: bool = next(take) == "1" and IS_LINUX
+        self.no_new_privileges: bool = next(values) == "1"
+        self.oom_score: str = next(values)
+        self.tty: bool = next(values) == "1"
+        self.log: Log = Log(*log, self.tty, int(next(values)))
+        self.plan: str = next(values)
+        self.cgroups: list[str] = [path for path in next(values).split("\n") if path]
+        live = next(values), [path for path in next(values).split("\n") if path], next(values)
+        stop = int(next(values)), float(next(values))
+        self.is_reusable: bool = next(values) == "1" and IS_LINUX
         self.handover: Handover | None = Handover(*live, *stop) if live[0] else None
         self.node: int = CONTROL  # the connection to the node, or the listener for the next one
-        self.argv: list[str] = [next(take) for _ in range(int(next(take)))]
-        self.check: list[str] = [next(take) for _ in range(int(next(take)))]
-        self.env: dict[str, str] = dict(x.split("=", 1) for x in take)
+        self.argv: list[str] = [next(values) for _ in range(int(next(values)))]
+        self.check: list[str] = [next(values) for _ in range(int(next(values)))]
+        self.env: dict[str, str] = dict(x.split("=", 1) for x in values)
         self.own_pid: int = os.getpid()
         self.main: int = 0
         self.status: int | None = None
@@ -127,21 +127,22 @@ class Supervisor:
             if self.handover is not None:
                 self.handover.open()
             out_r, out_w = self.open_output()
-            (err_r, err_w), (bad_r, bad_w) = os.pipe(), os.pipe()
+            (err_r, err_w), (error_r, error_w) = os.pipe(), os.pipe()
             self.main = os.fork()
         except OSError as error:
             self.report(f"error fork {error.errno or 0}")
             return False
         if self.main == 0:
-            self.become_task(self.argv, out_w, err_w, bad_w, self.confine)
-        for fd in (out_w, err_w, bad_w):
+            self.become_task(self.argv, out_w, err_w, error_w, self.confine)
+        for fd in (out_w, err_w, error_w):
             os.close(fd)
-        bad = os.read(bad_r, 1000)
-        for fd in (bad_r,) if self.handover else (bad_r, *self.given):  # a later node needs them
+        failure = os.read(error_r, 1000)
+        # a later node needs them
+        for fd in (error_r,) if self.handover else (error_r, *self.given):
             os.close(fd)
-        if bad:
+        if failure:
             os.waitpid(self.main, 0)
-            self.report("error " + bad.decode())
+            self.report("error " + failure.decode())
             return False
         for stream, fd in ((1, out_r), (2, err_r)):
             os.set_blocking(fd, False)
@@ -209,12 +210,12 @@ class Supervisor:
         The frame holds directory, uid, gid and groups, number of arguments, the arguments, and the
         environment; everything else is the task's.
         """
-        take = iter(read_frame(request))
-        self.directory = next(take)
-        self.uid, self.gid = int(next(take)), int(next(take))
-        self.groups = parse_numbers(next(take))
-        argv = [next(take) for _ in range(int(next(take)))]
-        self.env = dict(x.split("=", 1) for x in take)
+        values = iter(read_frame(request))
+        self.directory = next(values)
+        self.uid, self.gid = int(next(values)), int(next(values))
+        self.groups = parse_numbers(next(values))
+        argv = [next(values) for _ in range(int(next(values)))]
+        self.env = dict(x.split("=", 1) for x in values)
         self.become_task(argv, out, err, request, self.join, stdin_fd)
 
     def become_task(
@@ -222,11 +223,12 @@ class Supervisor:
         argv: "list[str]",
         out: int,
         err: int,
-        bad: int,
+        error_fd: int,
         confine: "Callable[[], None]",
         stdin_fd: int = -1,
     ) -> None:
-        """Become the task, in the child. ``stdin_fd`` is its standard input, or -1."""
+        """Set up the forked child and exec ``argv``; never returns. ``stdin_fd`` is its standard
+        input, or -1. A step that fails is reported on ``error_fd``."""
         step = "setup"
         try:
             # A group of its own: a task that signals its group does not hit its supervisor.
@@ -262,9 +264,9 @@ class Supervisor:
             program = find_program(argv[0], self.env.get("PATH", os.defpath))
             (os.execve if "/" in program else os.execvpe)(program, argv, self.env)
         except OSError as error:
-            os.write(bad, f"{step} {error.errno or 0} {error.strerror}".encode())
+            os.write(error_fd, f"{step} {error.errno or 0} {error.strerror}".encode())
         except BaseException as error:
-            os.write(bad, f"{step} 0 {error}".encode())
+            os.write(error_fd, f"{step} 0 {error}".encode())
         os._exit(127)
 
     def chown_pipes(self) -> None:
@@ -425,7 +427,7 @@ class Supervisor:
                 self.send("news")
 
     def signal_task(self, number: int) -> None:
-        if self.status is None:  # not reaped, so the number is still its own
+        if self.status is None:  # not reaped, so its pid cannot have been reused
             os.kill(self.main, number)
 
     def read_output(self, fd: int) -> bool:
@@ -464,7 +466,7 @@ class Supervisor:
         except ChildProcessError:
             return
 
-    # -- its end
+    # -- shutdown
 
     def kill_all(self) -> None:
         """Kill all descendants. Orphans become children of this process meanwhile."""
@@ -479,13 +481,13 @@ class Supervisor:
                 self.status = status
             if pid == 0:
                 for child in children() if IS_LINUX else ():
-                    os.kill(child, signal.SIGKILL)  # not reaped, so the number is still its own
+                    os.kill(child, signal.SIGKILL)  # not reaped, so its pid cannot have been reused
                 time.sleep(0.001)
 
     def kill_groups(self) -> None:
         """Kill the processes that this one has started, and their groups."""
         self.signal_task(signal.SIGKILL)
-        kill_group(self.main)  # a group keeps its number after its leader's end
+        kill_group(self.main)  # a group keeps its id after its leader has exited
         for pid in (*self.probes, *self.executions):
             kill_with_group(pid)
 

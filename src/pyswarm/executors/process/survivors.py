@@ -1,6 +1,6 @@
 """Finds the tasks that an earlier node left running (live restore).
 
-This is the node's end of :mod:`.handover`. Each task has a live directory from its preparation to
+This is the node's side of :mod:`.handover`. Each task has a live directory from its preparation to
 its removal, whose contents tell what has become of it:
 
 ========================== ====================================================================
@@ -42,7 +42,7 @@ from pyswarm.model.wire import decode_trusted, encode
 SUMMARY = "summary.json"
 
 GREETING_TIMEOUT_S = 20.0
-"""How long a node waits for all supervisors. Only a stopped or stuck one takes this long."""
+"""How long a node waits for all supervisors. Only a stopped or stuck supervisor takes this long."""
 
 NO_SESSION = -1  # the session's number may belong to unrelated processes by now
 
@@ -69,7 +69,7 @@ class Survivors:
 
     running: list[RunningTask] = attrs.field(factory=list)
     ended: list[tuple[ProcessTask, bytes]] = attrs.field(factory=list)
-    """Each with its supervisor's last messages."""
+    """The tasks that have ended, each with its supervisor's last messages."""
     unstarted: list[str] = attrs.field(factory=list)
     lost: list[str] = attrs.field(factory=list)
 

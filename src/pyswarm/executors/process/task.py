@@ -15,7 +15,7 @@ from pyswarm.model.specs import PortConfig
 class ProcessTask:
     """One task: its preparation and, once started, its process.
 
-    ``begun`` is set when it has started, or never will.
+    ``begun`` is set once the task has started, or once it is certain that it never will.
     """
 
     context: TaskContext

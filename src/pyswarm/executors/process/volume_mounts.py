@@ -43,12 +43,12 @@ class VolumeMount:
     path: str
     """Where its directory is on the host."""
     options: Mapping[str, str] = attrs.field(repr=False)
-    """Checked options of the volume. They may hold the password of a server."""
+    """The volume's validated options. They may hold the password of a server."""
     subpath: str = ""
 
 
 class _SharedMount:
-    """One mount and the thread that it lives in."""
+    """One mount, and the thread whose mount namespace holds it."""
 
     def __init__(self) -> None:
         self.thread = DedicatedThread("pyswarm volume")
@@ -123,15 +123,15 @@ class VolumeMounts:
 
     async def hold(self, uses: Sequence[VolumeMount]) -> MountLease:
         """Mount what a starting task needs. Raises :class:`TaskFailed`."""
-        hold = MountLease(self._live)
+        lease = MountLease(self._live)
         try:
             for use in uses:
-                await hold.add(use)
+                await lease.add(use)
         except BaseException:
-            hold.close()
-            hold.release()
+            lease.close()
+            lease.release()
             raise
-        return hold
+        return lease
 
 
 def mount(use: VolumeMount) -> None:

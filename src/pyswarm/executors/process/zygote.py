@@ -8,11 +8,13 @@ This file is given to Python as source code (``python -I -S -c``), never importe
 with its node: when the node closes the socket, or on Linux when the thread that started it ends.
 Its supervisors then receive a parent-death signal, and end too, except under live restore.
 
-Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
-source code of the five programs, with a NUL between. Then it sends requests, each after the answer
-to the last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for
-its task (``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that
-the number stays reserved until then (both: ``done``).
+Descriptor 0 is the socket to the node. The node first sends a frame: a four-byte length, then the
+NUL-separated source code of the five programs. After that it sends one request at a time:
+
+- ``start``, with the descriptors of the new supervisor's socket and of its task's mounts, is
+  answered by ``pid N`` or ``error ERRNO``;
+- ``kill N`` kills a supervisor, and is answered by ``done``;
+- ``bury N`` reaps a supervisor, and is answered by ``done``. Until then its pid cannot be reused.
 """
 
 import gc
