@@ -1,8 +1,8 @@
 """The network attachments of the stand-alone containers on this node.
 
 An attachment is a task that runs nothing, so no executor sees it. It counts as running from the
-moment that the node has it until the leader deletes it. Whoever manages the container then passes
-its network namespace to :meth:`NetworkAttachments.connect`.
+moment that it is assigned to the node until the leader deletes it. Whoever manages the container
+then passes its network namespace to :meth:`NetworkAttachments.connect`.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class NetworkAttachments:
         self, container_id: str, namespace: int, resolv_conf: str, *, has_other_networks: bool
     ) -> None:
         """Give the namespace (a descriptor) an interface for each attachment of the container, and
-        answer its DNS questions about these networks. Raises :class:`TaskFailed`."""
+        answer its DNS queries about these networks. Raises :class:`TaskFailed`."""
         for task in self.of(container_id):
             await self._networks.wait_known(task)  # outside the lock, because it may take long
         async with self._lock:
@@ -116,8 +116,12 @@ class NetworkAttachments:
     ) -> None:
         from pyswarm.dataplane.dns.redirect import redirect  # this package is slow to import
 
-        old = self._resolvers.get(container_id)
-        if old is not None and old.is_in(namespace) and old.settings == (asker, resolv_conf):
+        previous = self._resolvers.get(container_id)
+        if (
+            previous is not None
+            and previous.is_in(namespace)
+            and previous.settings == (asker, resolv_conf)
+        ):
             return
         descriptor = fork.close_on_fork(os.dup(namespace))
         try:
@@ -129,9 +133,9 @@ class NetworkAttachments:
             raise TaskFailed(f"cannot serve DNS to the container: {error}") from error
         serving = self._names.serve_asker(asker, sockets, forwarder)
         self._resolvers[container_id] = _Resolver(descriptor, (asker, resolv_conf), serving)
-        if old is not None:
-            old.serving.cancel()
-            await self._networks.close_namespace(old.namespace)
+        if previous is not None:
+            previous.serving.cancel()
+            await self._networks.close_namespace(previous.namespace)
 
     async def _stop_resolver(self, container_id: str) -> None:
         if (resolver := self._resolvers.pop(container_id, None)) is not None:

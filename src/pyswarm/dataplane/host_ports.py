@@ -4,7 +4,7 @@ listen.
 Each task gets an address of its own (127.x.y.z, where the host has the whole 127.0.0.0/8, as Linux
 does) and, for each published port, a port that is free on the host. A program may use either: the
 node finds where its processes really listen. So a program that ignores both and listens at its
-target port is found as well, as long as it is the only one on its host.
+target port is found as well, as long as it is the only such program on its host.
 """
 
 from __future__ import annotations
@@ -27,20 +27,21 @@ from pyswarm.model.states import Protocol
 from pyswarm.network.loopback import is_of_network
 
 FIRST_PORT, LAST_PORT = 20_000, 29_999
-"""The range of the ports given to tasks: below those that a swarm publishes by itself (from 30000)
-and those that the kernel gives to outgoing connections (from 32768)."""
+"""The range of the ports given to tasks: below the automatically published ports (from 30000) and
+the kernel's ephemeral ports (from 32768)."""
 
 OWN_NETWORK = int(IPv4Address("127.64.0.0"))
-OWN_BITS = 22  # addresses of tasks are 127.64.0.0/10: apart from those that users give to nodes
+OWN_BITS = 22  # tasks use 127.64.0.0/10, away from the addresses that users give to nodes
 ADDRESS = "PYSWARM_LISTEN_ADDR"
 DNS = "PYSWARM_DNS"  # the variable with the address and port of the task's DNS server
 
 HAS_LOOPBACK_NETWORK = sys.platform == "linux"
-"""Whether this host has all of 127.0.0.0/8. Others have 127.0.0.1 alone, unless root adds more."""
+"""Whether this host has all of 127.0.0.0/8. Other systems have only 127.0.0.1, unless root adds
+more."""
 
 
 def own_address(task_id: str) -> str:
-    """Return the task's own loopback address; two tasks of a host hardly ever share one."""
+    """Return the task's own loopback address; collisions between tasks are very rare."""
     if not HAS_LOOPBACK_NETWORK:
         return "127.0.0.1"
     number = crc32(task_id.encode()) % (2**OWN_BITS - 2) + 1
@@ -48,7 +49,8 @@ def own_address(task_id: str) -> str:
 
 
 def is_own_address(address: str) -> bool:
-    """Return whether :func:`own_address` returns such an address."""
+    """Return whether this is a task's own loopback address: from :func:`own_address`, or standing
+    for an overlay address."""
     parsed = ip_address(address)
     in_range = parsed.version == 4 and int(parsed) >> OWN_BITS == OWN_NETWORK >> OWN_BITS
     return in_range or is_of_network(address)
@@ -60,7 +62,7 @@ def port_name(port: PortConfig) -> str:
 
 
 def _is_forwarded(port: PortConfig) -> bool:
-    """Return whether the node itself takes the published port; a task has the others."""
+    """Return whether the routing mesh binds this published port. Otherwise the task binds it."""
     return port.publish_mode is PublishMode.INGRESS and port.protocol is not Protocol.SCTP
 
 
@@ -82,15 +84,13 @@ class HostPorts:
         container = task.spec.container
         service_env = parse_environment(container.env) if container is not None else {}
         return {
-            name: assigned
-            for name, assigned in self._by_task[task.id].items()
-            if name not in service_env
+            name: value for name, value in self._by_task[task.id].items() if name not in service_env
         }
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
         """Reserve the ports that an earlier node gave to a task with this environment."""
         given = {name: text for name, text in env.items() if name.startswith("PYSWARM_PORT_")}
-        self._used |= {int(assigned): None for assigned in given.values() if assigned.isdecimal()}
+        self._used |= {int(value): None for value in given.values() if value.isdecimal()}
         self._by_task[task_id] = given | ({ADDRESS: env[ADDRESS]} if ADDRESS in env else {})
 
     def forget(self, task_id: str) -> None:
@@ -136,7 +136,8 @@ def _unnumbered_ports(task: TaskContext) -> list[PortConfig]:
 
 
 def on_host(task: TaskContext) -> TaskContext:
-    """Return the task in its host's network, with a free port for each unnumbered host port."""
+    """Return the task's context for running in its host's network, with a free port for each
+    unnumbered host port."""
     task = task.on_host()
     chosen = {
         port_name(port): str(free_port(str(port.protocol))) for port in _unnumbered_ports(task)
@@ -151,7 +152,8 @@ def chosen_ports(task: TaskContext) -> tuple[PortConfig, ...]:
 
 
 def in_namespace(task: TaskContext) -> TaskContext:
-    """Return the task with a network namespace of its own, where it may listen at all addresses."""
+    """Return the task's context for running in its own network namespace, where it may listen at
+    all addresses."""
     variables = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
     variables |= {port_name(port): str(port.target_port) for port in _unnumbered_ports(task)}
     return attrs.evolve(
@@ -163,10 +165,10 @@ def find_address_in_namespace(
     pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], address: str
 ) -> tuple[str, int] | None:
     """Like :func:`find_address`, for a task with a network namespace of its own, which its host
-    reaches at ``address``. A program that listens only at the loopback address cannot be reached
-    there, which is the task's choice."""
-    address_found = find_address(pids, task, wanted)
-    return (address, address_found[1]) if address_found is not None else None
+    reaches at ``address``. A program that chooses to listen only at the loopback address cannot be
+    reached there."""
+    listen_address = find_address(pids, task, wanted)
+    return (address, listen_address[1]) if listen_address is not None else None
 
 
 def find_address(
@@ -175,8 +177,9 @@ def find_address(
     """Return where the processes ``pids`` of a task serve the target port ``wanted`` (with its
     protocol).
 
-    They listen at the port that their environment names, at the target port or at the published
-    one; the last two count at any address only if the processes are the task's alone.
+    The processes may listen at the port that their environment names, at the target port or at the
+    published port. If other tasks share the processes (``is_alone=False``), the last two ports
+    count only at the task's own address.
     """
     number, protocol = wanted
     env = task.env
@@ -192,7 +195,7 @@ def find_address(
     sockets = listening(pids, protocol, candidates)
     address = env.get(ADDRESS, "")
     for port in candidates:
-        hosts = [host for host, at in sockets if at == port]
+        hosts = [host for host, listen_port in sockets if listen_port == port]
         if address in hosts:
             return address, port
         if hosts and (is_alone or port == assigned):
@@ -201,5 +204,5 @@ def find_address(
 
 
 def connect_address(host: str) -> str:
-    """Return an address to connect to for a listening one."""
+    """Return the address that reaches a socket bound to ``host``, which may be a wildcard."""
     return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)

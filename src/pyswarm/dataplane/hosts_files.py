@@ -5,12 +5,13 @@
                          loopback address; at port 53 where the node may open it
 ``PYSWARM_HOSTS``        a file like ``/etc/hosts``, which follows every change
 ``PYSWARM_HOST_DB``      the address of the service ``db``, for each service with a virtual IP that
-                         was there when the task was made; it stays as long as the service does
+                         existed when the task was created; valid as long as the service exists
 ======================= ============================================================================
 
-A task with a mount namespace also finds them at ``/etc/resolv.conf`` and ``/etc/hosts``. Tasks on
-the same networks share one hosts file, so the cost of a change does not grow with their number. The
-file is written in place, so that tasks that have it mounted or open see the change.
+A task with a mount namespace also finds the DNS server and the hosts file in ``/etc/resolv.conf``
+and ``/etc/hosts``. Tasks on the same networks share one hosts file, so the cost of a change does
+not grow with their number. The file is written in place, so that tasks that have it mounted or open
+see the change.
 
 A task that survives its node (live restore) keeps its file and the address of its DNS server, and
 the next node serves both again.
@@ -52,7 +53,7 @@ DNS_PORT = 53
 
 # The DNS server in a task's own network namespace, as with Docker.
 NAMESPACE_DNS_ADDRESS = "127.0.0.11"
-# the interval between two versions of the hosts files: a large update is many changes
+# the minimum interval between two writes of the hosts files, which batches many changes
 WRITE_INTERVAL_S = 0.1
 
 OWN_FILES_MAX = 16
@@ -64,7 +65,7 @@ LOOPBACK_HOSTS = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopbac
 
 
 def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
-    """Return ``/etc/hosts``: the loopback, the service's entries, the task's name."""
+    """Return an ``/etc/hosts`` with localhost, the service's entries and the task's host name."""
     lines = [LOOPBACK_HOSTS.rstrip("\n")]
     for entry in task.container.hosts:
         words = entry.split()
@@ -87,8 +88,8 @@ class _HostsFile:
     users: int = 0
     written: str | None = None
     descriptors: list[int] = attrs.field(factory=list)
-    """More than one if tasks still use a file that a cleaner has deleted, or that an earlier node
-    created."""
+    """Open descriptors of the file. There are several if tasks still use a file that a cleaner has
+    deleted, or that an earlier node created."""
 
     def create(self, directory: Path) -> Path:
         """Create the file if it is missing, bring it up to date, and return its path."""
@@ -186,7 +187,7 @@ class HostsFiles:
                     del self._askers[id]
 
     def invalidate(self, subjects: Iterable[Subject]) -> None:
-        """Mark the names that these subjects now have in the index as changed."""
+        """Mark the current names of these subjects as changed in the hosts tables."""
         for subject in subjects:
             for asker in self._askers.get(subject[0], ()):
                 self._tables[asker].invalidate(subject, self._names.of(subject))
@@ -195,7 +196,8 @@ class HostsFiles:
     async def write(self) -> None:
         """Write the files whose names have changed, one in each step of the event loop."""
         stale, self._stale = self._stale, set()
-        for file in [hosts for asker in stale for hosts in self._files.get(asker, {}).values()]:
+        files = [file for asker in stale for file in self._files.get(asker, {}).values()]
+        for file in files:
             if file.users:
                 with suppress(OSError):
                     file.create(self._directory.ensure())
@@ -226,7 +228,7 @@ class _TaskEntry:
 
 
 class TaskNames:
-    """Serves names to this host's tasks, as the module's docstring says. ``view`` is the node's
+    """Provides DNS, hosts files and service variables to this host's tasks. ``view`` is the node's
     view of its tasks' networks."""
 
     def __init__(self, view: NetworksView, state_dir: Path | None = None) -> None:
@@ -240,7 +242,7 @@ class TaskNames:
         self._changed = trio.Event()
 
     def update(self, touched: Iterable[Subject]) -> None:
-        """Apply a change of the view at ``touched``."""
+        """Update the names after the subjects ``touched`` have changed in the view."""
         touched = tuple(touched)
         self._hosts.invalidate(touched)  # the names that go away
         self.names.update(touched)
@@ -251,7 +253,7 @@ class TaskNames:
 
     @property
     def server(self) -> NameServer:
-        """The DNS server, for sockets at which tasks ask."""
+        """The DNS server, which is created on first use."""
         if self._server is None:
             from pyswarm.dataplane.dns import Forwarder, NameServer, ResolvFile  # when first used
 
@@ -274,12 +276,14 @@ class TaskNames:
                 self._hosts.close()
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
-        """Note that an earlier node gave a task this environment, so that it is served there."""
+        """Record the environment that an earlier node gave a task, so that the task keeps its DNS
+        address and hosts file."""
         self._former[task_id] = env
 
     def on_host(self, task: TaskContext) -> Mapping[str, str]:
-        """Return the variables for a task that shares this host's network, and serve it; none
-        without a network, or without loopback addresses to stand for the network's."""
+        """Start serving a task that shares this host's network, and return its variables. There are
+        no variables if the task has no network, or if the host has no loopback addresses to stand
+        for overlay addresses."""
         address = self._address(task.task) if HAS_LOOPBACK_NETWORK else ""
         if self._nursery is None or not address:
             return {}
@@ -301,7 +305,8 @@ class TaskNames:
     def in_namespace(self, task: TaskContext, *, reports_ports: bool = False) -> Mapping[str, str]:
         """Return the variables for a task with a network namespace of its own. It is served at
         :data:`NAMESPACE_DNS_ADDRESS`, as soon as :meth:`serve` has the sockets. With
-        ``reports_ports``, its ports are reported to the swarm, and others reach it there."""
+        ``reports_ports``, its ports are reported to the swarm, so that other tasks can reach it at
+        those ports."""
         if task.id not in self._entries:
             entry = self._add_entry(task, Asker.of(task.task))
             entry.reports_ports = reports_ports
@@ -317,8 +322,8 @@ class TaskNames:
         open_inside: OpenSocket | None = None,
     ) -> None:
         """Answer the task at these sockets, bound for UDP or listening for TCP, until it is
-        removed. The server closes them. ``forwarder`` replaces the task's own, which reaches
-        DNS servers on the task's networks by ``open_inside``."""
+        removed. The server closes them. ``forwarder`` overrides the task's default forwarder, which
+        reaches DNS servers on the task's networks through ``open_inside``."""
         entry = self._entries.get(task_id)
         if entry is None or self._nursery is None:
             for sock in sockets:
@@ -342,7 +347,8 @@ class TaskNames:
     def watch_ports(
         self, task_id: str, executor: object, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
-        """Report to the swarm at which ports the task listens, if others reach it there."""
+        """Report to the swarm at which ports the task listens, if other tasks need them to reach
+        it."""
         entry = self._entries.get(task_id)
         if entry is not None and entry.reports_ports and self._nursery is not None:
             shared = entry.task.host_env if entry.asker.on_loopback else {}
@@ -365,8 +371,8 @@ class TaskNames:
         """Return the variables, except those that the service sets itself."""
         service_env = parse_environment(task.container.env)
         return {
-            name: setting
-            for name, setting in self._entries[task.id].env.items()
+            name: value
+            for name, value in self._entries[task.id].env.items()
             if name not in service_env
         }
 
@@ -432,7 +438,8 @@ def open_dns_sockets(
 
 
 def _forwarder(task: TaskContext, open_inside: OpenSocket | None) -> Forwarder | None:
-    """Return a forwarder for a service that sets its own DNS servers; ``None`` for any other."""
+    """Return a forwarder for a service that sets its own DNS servers; ``None`` for any other
+    service."""
     from pyswarm.dataplane.dns import Forwarder, ResolvConf
 
     dns = task.container.dns

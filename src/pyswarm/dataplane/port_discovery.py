@@ -1,5 +1,5 @@
-"""Finds the ports at which a task that shares its host's network listens: other tasks reach it
-there by name.
+"""Finds the ports at which a task that shares its host's network listens, so that other tasks can
+reach it there by name.
 
 A program opens its port some time after it has started, and nothing reports when. So the node polls
 each task at growing intervals. Polls fall on multiples of their interval, so that many tasks share
@@ -31,7 +31,7 @@ from pyswarm.model.states import Protocol
 TICK_S = 0.05  # the interval between a task's first two polls
 TICKS_MAX = 100  # the interval between two polls of a task that has run for a while
 FILTERED_MAX = 8  # for more addresses, one query for all sockets is cheaper than one for each
-EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients
+EPHEMERAL = 32_768  # the first ephemeral port; UDP sockets from here on belong to clients
 WILDCARD_ADDRESSES = ("0.0.0.0", "::")
 PROTOCOLS = (Protocol.TCP, Protocol.UDP)
 
@@ -40,7 +40,7 @@ Socket = tuple[Protocol, str, int]  # a listening socket, with its address and p
 REFUSED = (b"permission denied", b"address already in use")
 """The system's messages for a port that a program may not use, as most programs print them."""
 
-LINES = 20  # the last lines of a task's output, which are searched for them
+LINES = 20  # how many of a task's last output lines are searched for these messages
 
 
 async def port_failure(executor: Executor, task: Task) -> str:
@@ -49,8 +49,8 @@ async def port_failure(executor: Executor, task: Task) -> str:
     if virtual_clock() is not None:  # the host's ports must not affect a seeded history
         return ""
     ports = task.endpoint.ports if task.endpoint is not None else ()
-    closed = next(filter(None, map(_bind_error, ports)), "")
-    return closed if closed and await could_not_bind(executor, task.id) else ""
+    bind_error = next(filter(None, map(_bind_error, ports)), "")
+    return bind_error if bind_error and await could_not_bind(executor, task.id) else ""
 
 
 async def could_not_bind(executor: Executor, task_id: str) -> bool:
@@ -104,10 +104,11 @@ class PortWatcher:
     def add(
         self, executor: object, task: TaskContext, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
-        """Call ``report`` whenever the task's ports change. In virtual time it can open none."""
+        """Call ``report`` whenever the task's ports change. In virtual time a task cannot open
+        ports, so it is not watched."""
         if task.id not in self._watches and virtual_clock() is None:
-            lists = executor if isinstance(executor, ListsProcesses) else None
-            self._watches[task.id] = _Watch(task, lists, report)
+            lister = executor if isinstance(executor, ListsProcesses) else None
+            self._watches[task.id] = _Watch(task, lister, report)
             self._due.setdefault(int(trio.current_time() / TICK_S) - 1, []).append(task.id)
             self._added.set()
 
@@ -151,21 +152,23 @@ class PortWatcher:
 def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
     """Return each task's sockets. Tasks in the node's process are told apart by their addresses."""
     addresses = [watch.task.env.get(ADDRESS, "") for watch in watches if watch.pids is None]
-    at: dict[str, list[Socket]] = {}
+    by_address: dict[str, list[Socket]] = {}
     for protocol in PROTOCOLS if addresses else ():
         try:
             wanted = addresses if len(addresses) <= FILTERED_MAX else [""]
             listening_sockets = [
-                end for watched in wanted for end in listeners(str(protocol), watched)
+                endpoint for address in wanted for endpoint in listeners(str(protocol), address)
             ]
         except OSError:
             listening_sockets = listening((os.getpid(),), str(protocol))
         for host, port in listening_sockets:
-            at.setdefault(host, []).append((protocol, host, port))
+            by_address.setdefault(host, []).append((protocol, host, port))
     return [
-        at.get(watch.task.env.get(ADDRESS, ""), ())
+        by_address.get(watch.task.env.get(ADDRESS, ""), ())
         if watch.pids is None
-        else [(kind, *end) for kind in PROTOCOLS for end in listening(watch.pids, str(kind))]
+        else [
+            (kind, *endpoint) for kind in PROTOCOLS for endpoint in listening(watch.pids, str(kind))
+        ]
         for watch in watches
     ]
 
@@ -177,15 +180,17 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
     by_port = {}
     assigned = _assigned_ports(task)
     for protocol, host, port in sockets:
-        is_wide = host in WILDCARD_ADDRESSES
-        is_own = is_wide or host == task.env.get(ADDRESS)
+        is_wildcard = host in WILDCARD_ADDRESSES
+        is_own = is_wildcard or host == task.env.get(ADDRESS)
         if not is_own or f"{host}:{port}" == task.env.get(DNS):
             continue  # the DNS server is the node's
-        if (meant := assigned.get((protocol, port))) is not None:
-            by_port[protocol, meant] = PortConfig(meant, 0, protocol, PublishMode.INGRESS)
+        if (target_port := assigned.get((protocol, port))) is not None:
+            by_port[protocol, target_port] = PortConfig(
+                target_port, 0, protocol, PublishMode.INGRESS
+            )
         elif protocol is Protocol.TCP or port < EPHEMERAL:
             port_config = PortConfig(
-                port, 0, protocol, PublishMode.HOST, name=WIDE if is_wide else ""
+                port, 0, protocol, PublishMode.HOST, name=WIDE if is_wildcard else ""
             )
             by_port.setdefault((protocol, port), port_config)
     return tuple(sorted(by_port.values(), key=lambda port: (port.target_port, str(port.protocol))))

@@ -1,7 +1,8 @@
-"""Internal: the DNS server of a node, by which its tasks resolve each other's names and all others.
+"""Internal: the DNS server of a node, through which its tasks resolve both swarm names and external
+names.
 
-``messages`` parses questions and writes answers, ``resolvconf`` reads the host's resolver
-configuration, ``forwarder`` forwards questions to the host's servers, and ``server`` answers at the
+``messages`` parses queries and encodes responses, ``resolvconf`` reads the host's resolver
+configuration, ``forwarder`` forwards queries to the host's servers, and ``server`` answers on the
 sockets that it is given.
 """
 

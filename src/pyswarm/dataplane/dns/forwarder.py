@@ -2,7 +2,8 @@
 
 Messages are forwarded unchanged except for their id. A client that receives a truncated answer asks
 again over TCP, and its question is then forwarded over TCP. If a server does not answer within a
-second, or answers with an error, the next one is asked as well, and the first good answer counts.
+second, or answers with an error, the next server is asked as well, and the first conclusive answer
+is used.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import trio
 from pyswarm.dataplane.dns.messages import HEAD_BYTES, TCP_BYTES_MAX, encode_error
 from pyswarm.dataplane.dns.resolvconf import ResolvConf, Server
 
-# The wait for an answer before the next server, or the same one again, is asked.
+# How long to wait for an answer before asking the next server, or retrying the same server.
 NEXT_SERVER_S = 1.0
 FINAL_CODES = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
 
@@ -38,8 +39,9 @@ class Forwarder:
     """Forwards each question to the servers that ``conf()`` names at that time. With
     ``open_socket``, it can ask servers in another network namespace.
 
-    ``open_inside`` reaches only servers on a task's own networks. Such a server is asked there
-    first, and then by ``open_socket``, because the host's network may use the same addresses.
+    ``open_inside`` opens a socket in a task's namespace, and reaches only servers on the task's
+    networks. Each server is asked through ``open_inside`` first, and then through ``open_socket``,
+    because the host's network may use the same addresses.
     """
 
     def __init__(
@@ -64,18 +66,18 @@ class Forwarder:
         first = next(self._rotation) % len(conf.servers) if conf.rotate else 0
         servers = (*conf.servers[first:], *conf.servers[:first])
         by_tcp = by_tcp or conf.use_tcp
-        found = encode_error(question, "SERVFAIL")
+        response = encode_error(question, "SERVFAIL")
         failed = trio.Event()
         with trio.move_on_after(conf.timeout * conf.attempts):
             async with trio.open_nursery() as nursery:
 
                 async def ask(server: Server, open_socket: OpenSocket) -> None:
-                    nonlocal found
+                    nonlocal response
                     answer = b""
                     with trio.move_on_after(conf.timeout):
                         answer = await _query_server(server, question, open_socket, by_tcp=by_tcp)
                     if answer:
-                        found = answer
+                        response = answer
                     if answer and answer[3] & 15 in FINAL_CODES:
                         nursery.cancel_scope.cancel()
                     failed.set()
@@ -85,21 +87,23 @@ class Forwarder:
                     nursery.start_soon(ask, server, open_socket)
                     with trio.move_on_after(NEXT_SERVER_S):
                         await failed.wait()
-        return found
+        return response
 
 
 async def _query_server(
     server: Server, question: bytes, open_socket: OpenSocket, *, by_tcp: bool
 ) -> bytes:
     """Return one server's answer, or b"" if it cannot be reached."""
-    number = secrets.token_bytes(2)
-    sent = number + question[2:]
+    query_id = secrets.token_bytes(2)
+    sent = query_id + question[2:]
     kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
     try:
-        [infos, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
+        [address_info, *_] = await trio.socket.getaddrinfo(
+            *server, type=kind, flags=socket.AI_NUMERICHOST
+        )
         # A socket for each question has a random port, which makes answers hard to spoof.
         with trio.socket.from_stdlib_socket(await open_socket(server[0], kind)) as sock:
-            await sock.connect(infos[4])
+            await sock.connect(address_info[4])
             if by_tcp:
                 return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]
             await sock.send(sent)
@@ -123,15 +127,16 @@ def _is_answer_to(answer: bytes, question: bytes) -> bool:
     """Return whether ``answer`` belongs to this question, and is not spoofed."""
     end = _question_end(question)
     is_reply = len(answer) >= HEAD_BYTES and answer[:2] == question[:2] and bool(answer[2] & 0x80)
-    repeats = answer[HEAD_BYTES:end].lower() == question[HEAD_BYTES:end].lower()
-    return is_reply and (repeats or answer[4:6] == b"\0\0")  # some refuse without repeating it
+    echoes_question = answer[HEAD_BYTES:end].lower() == question[HEAD_BYTES:end].lower()
+    # some servers omit the question in errors
+    return is_reply and (echoes_question or answer[4:6] == b"\0\0")
 
 
 def _question_end(message: bytes) -> int:
-    at = HEAD_BYTES
-    while at < len(message) and message[at]:
-        at += 1 + message[at]
-    return at + 5
+    offset = HEAD_BYTES
+    while offset < len(message) and message[offset]:
+        offset += 1 + message[offset]
+    return offset + 5
 
 
 async def read_message(stream: trio.SocketStream) -> bytes:

@@ -34,11 +34,12 @@ UDP_BYTES_MAX = 4096
 TCP_BYTES_MAX = 65_535
 
 RECORDS_MAX = 2000
-"""The most addresses in one answer: those of a larger service would not fit into a message."""
+"""The most addresses in one answer: more would not fit into a DNS message."""
 
 TTL_S = 0  # clients must not cache answers: a task may be gone the next moment
 HEAD_BYTES = 12
-RECORD_BYTES_MIN = 14  # a compressed name, the fixed fields, and a compressed value
+# the smallest record: a compressed name, the fixed fields and a compressed value
+RECORD_BYTES_MIN = 14
 _ANSWER_BIT, _QUERY, _INTERNET, _ANY = 0x80, 0, 1, 255
 
 
@@ -96,8 +97,9 @@ def encode_error(question: bytes, code: str) -> bytes:
 
 
 def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation: int = 0) -> bytes:
-    """Return ``answer`` as a message. One that exceeds ``size`` bytes keeps the records that fit,
-    for clients that never use TCP, and is marked as truncated. ``rotation`` rotates the records."""
+    """Return ``answer`` as a message. A message that exceeds ``size`` bytes keeps the records that
+    fit, for clients that never use TCP, and is marked as truncated. ``rotation`` rotates the
+    records."""
     query = question.record
     reply = query.reply()
     if not answer.exists:
@@ -134,6 +136,10 @@ def _resource_records(records: Iterable[Record], question: DnsQuestion) -> Itera
     queried_name = question.name.rstrip(".").lower()
     for record in records:
         name = question.record.q.qname if record.name == queried_name else DNSLabel(record.name)
-        data = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(record.kind)
-        value = data(record.value) if data is not None else SRV(0, 0, record.port, record.value)
-        yield RR(name, getattr(QTYPE, record.kind), ttl=TTL_S, rdata=value)
+        rdata_class = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(record.kind)
+        rdata = (
+            rdata_class(record.value)
+            if rdata_class is not None
+            else SRV(0, 0, record.port, record.value)
+        )
+        yield RR(name, getattr(QTYPE, record.kind), ttl=TTL_S, rdata=rdata)

@@ -1,4 +1,4 @@
-"""Puts the node's DNS server in front of the one that a container engine gave to a namespace.
+"""Puts the node's DNS server in front of the DNS server that a container engine configured.
 
 An nftables rule redirects the namespace's questions to the node, so its ``resolv.conf`` can stay as
 it is. The node passes other names on to the original servers from within the namespace, because the

@@ -65,18 +65,18 @@ def is_address(text: str) -> bool:
     return True
 
 
-def _number(options: Iterable[str], name: str, default: int, most: int) -> int:
+def _number(options: Iterable[str], name: str, default: int, maximum: int) -> int:
     values = [option.partition(":")[2] for option in options if option.startswith(f"{name}:")]
-    return min(max(int(values[-1]), 1), most) if values and values[-1].isdecimal() else default
+    return min(max(int(values[-1]), 1), maximum) if values and values[-1].isdecimal() else default
 
 
 class ResolvFile:
-    """This host's file, which is read again after each change."""
+    """This host's ``resolv.conf``, which is read again after each change."""
 
     def __init__(self, path: str | Path = PATH) -> None:
         self._path = Path(path)
         self._stamp: tuple[int, int] | None = None
-        self._found = ResolvConf()
+        self._conf = ResolvConf()
 
     def read(self) -> ResolvConf:
         """Return the current content."""
@@ -85,7 +85,7 @@ class ResolvFile:
             stamp = state.st_mtime_ns, state.st_ino
             if stamp != self._stamp:
                 text = self._path.read_text(encoding="utf-8", errors="replace")
-                self._found, self._stamp = ResolvConf.parse(text), stamp
+                self._conf, self._stamp = ResolvConf.parse(text), stamp
         except OSError:
-            self._found, self._stamp = ResolvConf(), None
-        return self._found
+            self._conf, self._stamp = ResolvConf(), None
+        return self._conf

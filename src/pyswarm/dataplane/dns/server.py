@@ -1,8 +1,8 @@
 """A DNS server for sockets that its caller opened on this host or in a task's own namespace.
 
-The socket identifies the client. Names of the swarm are answered at once; all other questions are
-forwarded to the host's servers, unless all of the client's networks are internal. The sockets serve
-until :meth:`NameServer.serve` is cancelled.
+The socket identifies the client, which is called the *asker*. Names of the swarm are answered at
+once; all other questions are forwarded to the host's servers, unless all of the client's networks
+are internal. The sockets serve until :meth:`NameServer.serve` is cancelled.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ class NameServer:
         """Return the answer to the message ``data``, None if it must be forwarded, or b"" if it
         gets no answer."""
         key = asker, data[2:], by_tcp
-        known = self._cache.get(key)
-        if known is not None:
-            return data[:2] + known
+        cached = self._cache.get(key)
+        if cached is not None:
+            return data[:2] + cached
         try:
             question = messages.parse_question(data)
         except DnsError as refusal:
@@ -88,8 +88,8 @@ class NameServer:
     async def serve(
         self, asker: Asker, sockets: Iterable[socket.socket], forwarder: Forwarder | None = None
     ) -> None:
-        """Answer ``asker`` at these sockets: bound ones for UDP, listening ones for TCP. They are
-        closed at the end. ``forwarder`` replaces the one for the host's servers."""
+        """Answer ``asker`` on these bound UDP sockets and listening TCP sockets, and close them at
+        the end. ``forwarder`` overrides the default forwarder, which uses the host's servers."""
         state = _ClientState(asker, forwarder or self._forwarder)
         state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
@@ -99,11 +99,12 @@ class NameServer:
                 nursery.start_soon(serve, state, trio.socket.from_stdlib_socket(sock))
 
     def _is_internal(self, asker: Asker) -> bool:
-        """Return whether all of the asker's networks are internal. The view never has the ingress
-        network, which gives a task a route to the outside."""
-        known = [self._names.view.networks.get(id) for id in asker.networks]
-        return bool(known) and all(
-            attachment is not None and attachment.network.spec.internal for attachment in known
+        """Return whether all of the asker's networks are internal. A network that is not in the
+        view counts as external. In particular, the view never has the ingress network, which gives
+        a task a route to the outside."""
+        networks = [self._names.view.networks.get(id) for id in asker.networks]
+        return bool(networks) and all(
+            view is not None and view.network.spec.internal for view in networks
         )
 
     # -- UDP
@@ -140,7 +141,7 @@ class NameServer:
         if state.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.encode_error(data, "REFUSED")
         async with state.forwarded:
-            # A question from the host would carry data out of an internal network.
+            # Forwarding from the host would let a task leak data out of an internal network.
             return await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
 
     # -- TCP

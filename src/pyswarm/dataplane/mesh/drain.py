@@ -20,11 +20,11 @@ def drain(
     loop: PollLoop, relays: Callable[[], Iterable[Relay]], limit: float, done: Callable[[], None]
 ) -> None:
     """Call ``done`` once none of ``relays`` is busy, after ``limit`` seconds at the latest."""
-    notice, deadline = loop.now + min(NOTICE_S, limit), loop.now + limit
+    noticed_at, deadline = loop.now + min(NOTICE_S, limit), loop.now + limit
 
     def poll() -> None:
         is_busy = any(loop.now - relay.last_active_at < QUIET_S for relay in relays())
-        if loop.now >= deadline or (loop.now >= notice and not is_busy):
+        if loop.now >= deadline or (loop.now >= noticed_at and not is_busy):
             done()
         else:
             loop.call_later(POLL_S, poll)

@@ -55,11 +55,11 @@ class PollLoop:
         self.open_in_router = open_in_router
         """Opens a socket of the given kind in the router namespace
         (:mod:`pyswarm.dataplane.rootless.userns`)."""
-        self.now: float = time.monotonic()  # when the last events came
+        self.now: float = time.monotonic()  # the time of the current iteration of the loop
         self._buffer = memoryview(bytearray(READ_BYTES))
         # A shared buffer, which a handler may use until it returns.
         self.window: memoryview = self._buffer
-        self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
+        self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # a shared buffer for plaintext
         self._waiting = 0
         self._handlers: dict[int, Handler] = {}
         self._inbox: deque[Callable[[], None]] = deque()
@@ -138,7 +138,7 @@ class PollLoop:
         self._end_of_turn_calls.append(function)
 
     def count_waiting(self, size: int) -> None:
-        """Count ``size`` more bytes that wait for slow readers; a negative size counts fewer."""
+        """Add ``size``, which may be negative, to the bytes that wait for slow readers."""
         self._waiting += size
         self.window = self._buffer[:CONGESTED_READ_BYTES] if self.is_congested else self._buffer
 

@@ -1,9 +1,9 @@
 """Proxies at the loopback addresses that stand for overlay addresses on this host.
 
-One proxy listens at each address and port that :mod:`pyswarm.network.loopback_rules` lists. It
-prevents programs of this host from binding the same port at all addresses. So before a task starts
-whose service is known to do that, the proxies at its ports are closed for a moment, and the task
-binds them first.
+One proxy listens at each address and port that :mod:`pyswarm.network.loopback_rules` lists. Such a
+proxy prevents programs of this host from binding the same port at the wildcard address. So before a
+task starts whose service is known to bind the wildcard address, the proxies at its ports are closed
+for a moment, and the task binds them first.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ class LoopbackProxies:
         """Apply the changes of these subjects; ``post`` calls a function in the mesh's thread. For
         ``zone`` see :func:`pyswarm.network.listener_rules`."""
         for subject, new in listener_rules(self.view, self._node_id(), touched, zone).items():
-            before = self.rules.pop(subject, {})
+            old = self.rules.pop(subject, {})
             if new:
                 self.rules[subject] = new
-            for listener in before:
+            for listener in old:
                 if listener not in new:
                     post(self.close_in_loop, listener)
             for listener, forward in new.items():
-                if before.get(listener) != forward:
+                if old.get(listener) != forward:
                     post(self.use_in_loop, listener, forward)
             self._update_wildcard_ports(subject)
 
@@ -76,8 +76,10 @@ class LoopbackProxies:
         """Forward connections to ``listener`` by this rule."""
         proxy = self._proxies.get(listener)
         if proxy is None:
-            make = TcpProxy if listener.port.protocol == "tcp" else UdpProxy
-            proxy = make(*self._get_loop(), (listener.address,), listener.port, is_published=False)
+            proxy_class = TcpProxy if listener.port.protocol == "tcp" else UdpProxy
+            proxy = proxy_class(
+                *self._get_loop(), (listener.address,), listener.port, is_published=False
+            )
             self._proxies[listener] = proxy
         proxy.use(forward, expects_task=False)
 

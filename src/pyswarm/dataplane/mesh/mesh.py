@@ -69,7 +69,8 @@ class CarriesTraffic(Protocol):
     """An endpoint that can open connections for traffic."""
 
     on_tunnel: Callable[[Channel, str], None]
-    """Called with each connection by which another node asks for tasks here, and that node's id."""
+    """Called with each tunnel that another node opens to reach this node's tasks, and with that
+    node's id."""
 
     @property
     def host(self) -> str:
@@ -82,8 +83,9 @@ class CarriesTraffic(Protocol):
 
 
 def published_at(host: str) -> tuple[str, ...]:
-    """Return the addresses at which a node that listens at ``host`` opens published ports: all, as
-    Docker does, or only its own if that is a loopback address, since such nodes share a host."""
+    """Return the addresses at which a node that listens at ``host`` opens published ports. These
+    are the wildcard addresses, as in Docker. But if ``host`` is a loopback address, only ``host``
+    is used, since such nodes share a machine."""
     if ip_address(host.partition("%")[0]).is_loopback:
         return (host,)
     return WILDCARD_ADDRESSES
@@ -99,7 +101,7 @@ def _ingress_ports(task: Task) -> dict[Port, int]:
 
 
 def _same_number_ports(task: Task) -> list[Port]:
-    """Return those of a task's ingress ports that have the number of their target port."""
+    """Return the task's ingress ports whose published port equals their target port."""
     return [port for port, target in _ingress_ports(task).items() if port.number == target]
 
 
@@ -152,7 +154,8 @@ class Mesh:
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._reported_at: dict[Port, float] = {}
-        self._failures: dict[Port, tuple[float, str]] = {}  # the time and error of the latest one
+        # the time and error of each port's latest failure
+        self._failures: dict[Port, tuple[float, str]] = {}
 
     def problems(self) -> list[str]:
         """Describe the published ports at which this node has just failed to accept clients."""
@@ -178,8 +181,8 @@ class Mesh:
                     del self.rules[port]
                     self._post(self._close, port)
         for port, forward in new.items():
-            of_service = self._by_service.get(forward.service_id, ())
-            self._by_service[forward.service_id] = (*of_service, port)
+            service_ports = self._by_service.get(forward.service_id, ())
+            self._by_service[forward.service_id] = (*service_ports, port)
             if self.rules.get(port) != forward:
                 self.rules[port] = forward
                 self._post(self._apply_rule, port, forward, self._expects_task(forward.service_id))
@@ -226,9 +229,9 @@ class Mesh:
         """Close the ports that an ended task published on this node, unless another task has them
         too."""
         for port, forward in tuple(self._on_host.items()):
-            left = tuple([target for target in forward.targets if target.task_id != task_id])
-            if left != forward.targets:
-                self._set_host_targets(port, forward, left)
+            remaining = tuple([target for target in forward.targets if target.task_id != task_id])
+            if remaining != forward.targets:
+                self._set_host_targets(port, forward, remaining)
 
     def _set_host_targets(self, port: Port, forward: Forward, targets: tuple[Target, ...]) -> None:
         if not targets:
@@ -239,14 +242,15 @@ class Mesh:
         self._post(self._apply_rule, port, self._on_host[port], False)
 
     async def make_way(self, task: Task) -> None:
-        """Close ports for a moment before a task starts, so that it can bind them: those that its
-        service is known to bind, and published ones that a failed task may have needed itself."""
+        """Close ports for a moment before a task starts, so that the task can bind them. This
+        applies to the ports that its service is known to bind, and to published ports that a failed
+        task of the service may have tried to bind."""
         ports = self._loopback_proxies.wildcard_ports(task.service_id) if self.shares_host else ()
-        own_ports = await self._own_ports(task)
-        if not (ports or own_ports) or self._loop is None:
+        contested = await self._contested_ports(task)
+        if not (ports or contested) or self._loop is None:
             return
         self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
-        self._loop.post(self._make_way, own_ports)
+        self._loop.post(self._make_way, contested)
         await self._flush(self._loop)
 
     async def open_for(self, task: Task) -> None:
@@ -282,11 +286,13 @@ class Mesh:
             self._loop.post(self._drain, task_id, limit, lambda: self._post_to_node(finished.set))
             await finished.wait()
 
-    async def _own_ports(self, task: Task) -> list[Port]:
-        """Return the published ports that a failed task of the service may have needed itself.
+    async def _contested_ports(self, task: Task) -> list[Port]:
+        """Return the published ports that a failed task of the service may have tried to bind.
 
-        These are the ones with the number of their target port. On a standalone node, a program
-        that was refused a port gets all of them, as in releases in which such a node opened none.
+        These are the published ports that equal their target port. On a standalone node, if a
+        task's output shows that it could not bind a port, all published ports are returned. That
+        keeps programs working that were written for releases in which a standalone node opened no
+        ports.
         """
         ports = _ingress_ports(task)
         if not ports or TaskState.FAILED not in self._agent.states_of(task.service_id):
@@ -366,8 +372,8 @@ class Mesh:
         proxy = self._proxies.get(port)
         if proxy is None:
             assert self._loop is not None
-            make = TcpProxy if port.protocol == "tcp" else UdpProxy
-            proxy = self._proxies[port] = make(self._loop, self, self._hosts, port)
+            proxy_class = TcpProxy if port.protocol == "tcp" else UdpProxy
+            proxy = self._proxies[port] = proxy_class(self._loop, self, self._hosts, port)
         proxy.use(forward, expects_task=expects_task)
 
     def _open(self, port: Port) -> None:
@@ -415,7 +421,7 @@ class Mesh:
         if self._tunnels is not None:
             self._tunnels.end()
 
-    # -- what proxies ask for, in the loop's thread
+    # -- the callbacks of proxies and tunnels, in the loop's thread
 
     def is_here(self, target: Target) -> bool:
         """Return whether the task runs on this node."""
@@ -423,7 +429,7 @@ class Mesh:
 
     def locate(self, wanted: StreamRequest, found: Found, *, peer: str = "") -> None:
         """Ask the executor where a task of this node listens, once for all callers that wait.
-        ``peer`` is the node that asks, "" for this one.
+        ``peer`` is the id of the node that asks, or "" for this node.
         """
         waiting = self._pending_lookups.setdefault((peer, wanted), [])
         waiting.append(found)

@@ -17,8 +17,8 @@ class Pipe:
 
     @classmethod
     def open(cls, size: int) -> Pipe | None:
-        """Return a pipe for ``size`` bytes; None where the system has none so large, or no
-        ``splice``."""
+        """Return a pipe for ``size`` bytes; None if the system lacks ``splice`` or does not allow
+        such a large pipe."""
         if sys.platform != "linux":
             return None
         import fcntl
@@ -32,10 +32,12 @@ class Pipe:
         return pipe
 
     def move(self, source: int, target: int, most: int) -> tuple[int, bytes]:
-        """Move up to ``most`` bytes; return how many came, and those that ``target`` did not take.
+        """Move up to ``most`` bytes; return the number read, and the bytes that ``target`` did not
+        accept.
 
-        Errors are left to an ordinary read or write. So is the reason why nothing came: ``splice``
-        stops at TCP's urgent mark as if the data had ended.
+        Errors are ignored, since the next ordinary read or write reports them. If nothing was read,
+        the caller must also use an ordinary read to detect the end of the stream, because
+        ``splice`` stops at TCP's urgent mark as if the data had ended.
         """
         left = size = 0
         with suppress(OSError):

@@ -1,9 +1,9 @@
-"""What the proxies of TCP and UDP ports share: the decision when to open the port.
+"""The base class of the TCP and UDP proxies, which decides when to open the port.
 
-A port is open as long as its service exists. If another program has it, the node reports that and
-tries again; the other nodes serve meanwhile. A task whose target port equals the published port
-(``8080:8080``) may bind it itself. So if such a task shares the host's network, the proxy waits to
-see where the task listens, and then opens the port or leaves it to the task.
+A port is open as long as its service exists. If another program has bound it, the node reports that
+and tries again; the other nodes serve meanwhile. A task whose target port equals the published port
+(``8080:8080``) may bind the port itself. So if such a task shares the host's network, the proxy
+waits to see where the task listens, and then opens the port or leaves it to the task.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from pyswarm.ioutil.addresses import is_local_address
 from pyswarm.network import Balancer, Forward, Port, Target
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
-"""How long other tasks are preferred to one that refuses, or whose node does not answer."""
+"""How long a task is avoided after it has refused a connection, and after its node has failed to
+answer."""
 
 RETRY_S = 0.05  # the pause before tasks that do not listen yet are tried again
 # How long a task of this node may take to listen before its published port is opened.
 FIRST_LISTEN_S = 3.0
-REBIND_S = 5.0  # the pause before a port that another program has is tried again
+REBIND_S = 5.0  # the pause before retrying a port that another program has bound
 
 PORT_TAKEN_HINT = "other nodes serve the port; stop what has it here, or publish another one"
 
@@ -44,7 +45,7 @@ class ProxyCallbacks(Protocol):
 
     @property
     def is_standalone(self) -> bool:
-        """Whether no other node can ever have a task."""
+        """Whether this node has no network, so that no other node can ever run a task."""
         ...
 
     @property
@@ -77,7 +78,7 @@ def occupies(address: SocketAddress, port: Port) -> bool:
 
 
 class Proxy(ABC):
-    """One port of this node. Runs in the loop's thread."""
+    """Forwards one port of this node. Runs in the loop's thread."""
 
     KIND: ClassVar[int]  # the type of its sockets
 
@@ -99,11 +100,12 @@ class Proxy(ABC):
         self.is_closed: bool = False
         self._hosts = hosts
         self._is_published = is_published
-        """If not, a program of this host may have the port, and this is not reported."""
+        """False for a loopback proxy, which does not report that another program has its port."""
         self._listeners: list[socket.socket] = []
         self._is_opening = False
         self._expects_task = False
-        self._is_wanted = False  # whether a task may bind the port although its target port differs
+        # whether a task may bind the port although its target port differs
+        self._task_may_bind = False
 
     @property
     def is_open(self) -> bool:
@@ -127,7 +129,7 @@ class Proxy(ABC):
     def make_way(self) -> None:
         """Close the port for a moment, so that a program of this host that is about to start can
         bind it at all addresses."""
-        self._is_wanted = self.callbacks.is_standalone
+        self._task_may_bind = self.callbacks.is_standalone
         if not self._listeners:
             return
         self._stop_listening()
@@ -169,10 +171,11 @@ class Proxy(ABC):
         """Open now, unless a task of this host may need the published port for itself."""
         if self._listeners or self._is_opening or self.is_closed:
             return
-        may_bind = self._is_wanted or self.forward.target_port == self.port.number
+        may_bind = self._task_may_bind or self.forward.target_port == self.port.number
         if not (may_bind and self.callbacks.shares_host):
             self.open()
-        elif self.forward.targets or not self._expects_task:  # otherwise a new rule follows
+        # else wait for the rule that lists the task
+        elif self.forward.targets or not self._expects_task:
             self._is_opening = True
             self._open_after_task_listens(self.loop.now)
 
@@ -194,7 +197,7 @@ class Proxy(ABC):
             self.open()
             return
 
-        def found(address: SocketAddress | None) -> None:
+        def on_located(address: SocketAddress | None) -> None:
             if address is None:
                 pause = min(max(RETRY_S, waited / 20), REBIND_S)
                 self.loop.call_later(pause, lambda: self._open_after_task_listens(began))
@@ -206,7 +209,7 @@ class Proxy(ABC):
 
         self.callbacks.locate(
             StreamRequest(local_targets[0].task_id, local_targets[0].port, self.port.protocol),
-            found,
+            on_located,
         )
 
     def _stop_listening(self) -> None:

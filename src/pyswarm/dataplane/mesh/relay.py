@@ -2,8 +2,8 @@
 
 Data goes straight to the other side's socket. Large reads stay in the kernel where it can splice,
 or pass through one buffer that all connections share. Only data that a slow reader does not accept
-is copied, once, and nothing more is read for that reader until this data is sent. One side may end
-while the other continues; the relay ends with the second, or with the first error.
+is copied, once, and nothing more is read for that reader until this data is sent. Half-closed
+connections are supported: the relay closes when both directions have ended, or at the first error.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ IDLE_S = 900.0
 STALL_S = 60.0  # the timeout for a reader that accepts none of its waiting data
 
 CROWDED_IDLE_S, CONGESTED_STALL_S = 60.0, 5.0
-"""The same timeouts while no more clients can be accepted, and while too much data waits for slow
-readers: clients that send or read nothing must not keep others out for long."""
+"""The shorter idle timeout while no more clients can be accepted, and the shorter stall timeout
+while too much data waits for slow readers: clients that send or read nothing must not keep others
+out for long."""
 
-SWEEP_S = 5.0  # the interval between searches for such connections
+SWEEP_S = 5.0  # the interval between checks for idle and stalled connections
 
 SMALL_BYTES = CONGESTED_READ_BYTES
-"""Messages below this size are read as new bytes, which costs less than a view of the shared
-buffer."""
+"""Messages below this size are read into a new ``bytes`` object, which costs less than a view of
+the shared buffer."""
 
 Bytes = bytes | memoryview
 
@@ -71,11 +72,11 @@ class RelayEnd:
         self.since: float = 0.0  # when the socket last accepted some of ``unsent``
 
     def ready(self, event: int) -> None:
-        """Handle an event of the loop. Most are a small message that the other side takes at once:
-        that needs two system calls and no other call."""
+        """Handle an event of the loop. Most events are a small message that the other side accepts
+        at once. This fast path needs only one read and one write."""
         other = self.other
-        is_usual = event == IN == self.events and not (self.is_bulk or other.unsent)
-        if not is_usual or other.room < SMALL_BYTES:
+        is_fast_path = event == IN == self.events and not (self.is_bulk or other.unsent)
+        if not is_fast_path or other.room < SMALL_BYTES:
             self.handle(event)
             return
         try:
@@ -102,7 +103,7 @@ class RelayEnd:
             self.relay.close()
 
     def handle(self, event: int) -> None:
-        """Handle any event."""
+        """Handle an event that is not on the fast path."""
         if event & OUT and self.unsent:
             self._flush()
         if self.events & IN:
@@ -130,7 +131,7 @@ class RelayEnd:
             self.end()
 
     def splice(self) -> bool:
-        """Forward the available data inside the kernel; return False if none came that way."""
+        """Forward the available data inside the kernel; return False if nothing was spliced."""
         loop, other = self.loop, self.other
         if loop.pipe is None or type(other) is not RelayEnd or other.unsent:
             return False
@@ -214,8 +215,8 @@ class RelayEnd:
         self.sock.close()
 
     def wait_for(self, events: int) -> None:
-        """Watch the socket for these events only. Without any it is not watched at all: the kernel
-        would continue reporting that the peer has hung up."""
+        """Watch the socket for these events only. With no events it is not watched at all, because
+        the kernel would continue reporting that the peer has hung up."""
         former, self.events = self.events, events
         if events == former:
             return
@@ -228,13 +229,14 @@ class RelayEnd:
 
 
 class Relay:
-    """A client and a task. ``on_end`` is called once, when both sides are released."""
+    """Joins a client's connection to a task's connection. ``on_end`` is called once, when both
+    sides are released."""
 
     __slots__ = ("client", "is_open", "last_active_at", "loop", "on_end", "task")
 
     def __init__(self, client: RelayEnd, task: RelayEnd, on_end: Callable[[Relay], None]) -> None:
         self.loop: PollLoop = client.loop
-        self.last_active_at: float = self.loop.now  # when a byte last came
+        self.last_active_at: float = self.loop.now  # when data was last transferred
         self.on_end: Callable[[Relay], None] = on_end
         self.is_open: bool = True
         self.client: RelayEnd = client

@@ -20,9 +20,9 @@ and would do so for each of many clients that read nothing."""
 
 UNREAD_BYTES_MAX = 128 * 1024
 """The receive buffer for a task of this host: a few reads. The kernel would let it grow to several
-MB, which only pays where latency is high."""
+MB, which only helps where latency is high."""
 
-BACKLOG = 4096  # clients that the kernel queues until they are accepted
+BACKLOG = 4096  # the number of clients that the kernel queues until they are accepted
 
 _UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
@@ -89,11 +89,12 @@ def connect(loop: PollLoop, target: SocketAddress, done: Done) -> None:
     if sock.connect_ex((host, target[1])) not in _IN_PROGRESS or _is_connected(sock):
         _finish_connect(sock, done)  # a connection within one host is established at once
         return
-    fd, waits = sock.fileno(), [True]
+    fd, is_pending = sock.fileno(), True
 
     def on_ready(_: int = 0) -> None:
-        if waits:
-            waits.clear()
+        nonlocal is_pending
+        if is_pending:
+            is_pending = False
             loop.forget(fd)
             _finish_connect(sock, done)
 

@@ -31,8 +31,8 @@ TASK_WAIT_S = 10.0
 ACCEPTS_PER_EVENT = 64  # clients accepted before other sockets get their turn
 
 PENDING_MAX = 256
-"""Clients that wait for a task at once. More would overflow the task's own backlog and be refused,
-so they stay in the backlog of the published port."""
+"""The most clients that may wait for a task at once. More would overflow the task's own backlog and
+be refused, so they stay in the backlog of the published port."""
 
 ACCEPT_PAUSE_S = 0.5  # the pause in accepting clients when this process can open no more files
 TOO_MANY_FILES = "too many connections for the open files that this process may have (ulimit -n)"
@@ -61,7 +61,7 @@ class TcpProxy(Proxy):
         self.places: dict[str, SocketAddress] = {}  # task of this node → where it listens
         self.pending_clients: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
-        self._is_busy = False  # whether accepting pauses because CALLS_MAX clients wait
+        self._is_busy = False  # whether accepting pauses because PENDING_MAX clients wait
         loop.call_later(SWEEP_S, self._sweep)
 
     def end(self) -> None:

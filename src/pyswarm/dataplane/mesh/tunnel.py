@@ -1,8 +1,8 @@
-"""A TLS connection between two nodes that carries clients of one to tasks of the other.
+"""A TLS connection between two nodes that carries one node's clients to the other's tasks.
 
 Each client is a *stream* of frames. So one handshake serves all clients of a node, an idle client
-costs no more than its place in a table, and data that several send at the same time travels as one
-TLS record, in one packet.
+costs no more than an entry in a table, and data that several clients send at the same time travels
+as one TLS record, in one packet.
 
 ::
 
@@ -95,7 +95,7 @@ class Tunnel:
         self.streams: dict[int, TunnelStream] = {}
         self.waiting: dict[TunnelStream, None] = {}
         """Streams that have data to send while the tunnel is blocked."""
-        self.since: float = loop.now  # when its last stream ended
+        self.since: float = loop.now  # when a stream last ended
         self._on_request, self._on_closed = on_request, on_closed
         self._tls: ssl.SSLObject = channel.tls
         self._incoming, self._outgoing = channel.incoming, channel.outgoing
@@ -132,7 +132,7 @@ class Tunnel:
     # -- to the other end
 
     def send_frame(self, number: int, kind: int, data: Bytes = b"", length: int = 0) -> None:
-        """Send a frame, in one batch with all others of this round of the loop."""
+        """Send a frame, batched with all other frames of this iteration of the loop."""
         if not self._queue:
             self.loop.at_end_of_turn(self._flush)
         head = HEAD.pack(number, kind << 24 | (len(data) or length))
@@ -246,7 +246,7 @@ class Tunnel:
         return len(part)
 
     def _begin_frame(self, number: int, kind_and_length: int) -> None:
-        """Handle the head of a frame."""
+        """Handle the header of a frame."""
         kind, length = kind_and_length >> 24, kind_and_length & LENGTH_MAX
         stream = self.streams.get(number)
         if kind == DATA or (kind == OPEN and length <= REQUEST_BYTES_MAX):
@@ -334,11 +334,11 @@ class TunnelStream(RelayEnd):
 
     def grow_window(self, size: int) -> None:
         """Enlarge the window by ``size`` bytes, and send waiting data."""
-        is_waited_for = not self.room
+        was_exhausted = not self.room
         self.room += size
         if self.unsent:
             self._flush()
-        elif is_waited_for and not self.other.has_ended:
+        elif was_exhausted and not self.other.has_ended:
             self.other.wait_for(self.other.events | IN)
 
     def receive(self, part: memoryview, *, is_whole: bool = True) -> None:
@@ -364,10 +364,10 @@ class TunnelStream(RelayEnd):
             self._window = (
                 INITIAL_WINDOW if self.loop.is_congested else min(2 * self._window, WINDOW_MAX)
             )
-            more = self._window - self._allowed
-            if more > 0:
-                self._allowed += more
-                self.tunnel.send_frame(self.number, WINDOW, length=more)
+            increment = self._window - self._allowed
+            if increment > 0:
+                self._allowed += increment
+                self.tunnel.send_frame(self.number, WINDOW, length=increment)
 
     @property
     def is_open(self) -> bool:

@@ -1,5 +1,5 @@
-"""The tunnels of a node: one to each node whose tasks it needs, and one from each that needs its
-own tasks."""
+"""The tunnels of a node: an outgoing tunnel to each node whose tasks it forwards to, and an
+incoming tunnel from each node that forwards to its tasks."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ class TunnelPool:
         self.loop = loop
         self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
         self.places: dict[tuple[str, StreamRequest], SocketAddress] = {}
-        """Where those tasks listen, by the node that asks; cleared with every change of rules."""
+        """Where this node's tasks listen, by the requesting node and its request; cleared with
+        every change of rules."""
         self._node = node
         self._by_node: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
         self._open: dict[Tunnel, float] = {}
@@ -93,18 +94,19 @@ class TunnelPool:
     def _open_stream(
         self, tunnel: Tunnel, target: Target, request: StreamRequest, answered: Answered
     ) -> None:
-        waits = [True]
+        is_pending = True
 
         def on_answer(is_accepted: bool, *, is_reached: bool = True) -> None:
-            if not waits:
+            nonlocal is_pending
+            if not is_pending:
                 return
-            waits.clear()
+            is_pending = False
             if not is_accepted:
                 stream.drop()
             answered(stream if is_accepted else None, is_reached)
 
         def on_timeout() -> None:
-            if waits:  # existing clients keep the tunnel; new ones must not wait for it as well
+            if is_pending:  # existing clients keep the tunnel, but new clients must not wait for it
                 self._forget(target.node_id, tunnel)
                 on_answer(False, is_reached=False)
 
@@ -123,7 +125,7 @@ class TunnelPool:
         tunnel = Tunnel(
             self.loop, channel, on_request, on_closed=lambda: self._open.pop(tunnel, None)
         )
-        self._open[tunnel] = 2 * IDLE_TUNNEL_S  # longer, so that the node that opened it ends it
+        self._open[tunnel] = 2 * IDLE_TUNNEL_S  # longer, so that the opening node closes it first
 
     def _on_request(self, stream: TunnelStream, peer: str, encoded: bytes) -> None:
         try:
@@ -132,30 +134,30 @@ class TunnelPool:
             stream.tunnel.close()
             return
 
-        def found(place: SocketAddress | None) -> None:
-            if place is None:
+        def on_located(task_address: SocketAddress | None) -> None:
+            if task_address is None:
                 self._answer(stream, peer, request, None)
                 return
             if request.protocol == "udp":
-                self._serve_datagrams(stream, place)
+                self._serve_datagrams(stream, task_address)
                 return
-            self.places[peer, request] = place
-            connect(self.loop, place, lambda sock: self._answer(stream, peer, request, sock))
+            self.places[peer, request] = task_address
+            connect(self.loop, task_address, lambda sock: self._answer(stream, peer, request, sock))
 
         address = self.places.get((peer, request))
         if address is not None:
-            found(address)
+            on_located(address)
         else:
-            self._node.locate(request, found, peer=peer)
+            self._node.locate(request, on_located, peer=peer)
 
     def _serve_datagrams(self, stream: TunnelStream, address: SocketAddress) -> None:
-        way = (
+        send_and_close = (
             connect_datagrams(self.loop, address, stream.send_datagram) if stream.is_open else None
         )
-        if way is None:
+        if send_and_close is None:
             stream.drop()
             return
-        stream.on_datagram, stream.on_lost = way
+        stream.on_datagram, stream.on_lost = send_and_close
         stream.answer(is_accepted=True)
 
     def _answer(

@@ -22,9 +22,9 @@ from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
 
 FLOW_IDLE_S = 60.0
-"""The idle timeout of a flow; that of Linux's connection tracking is 30 to 120 s."""
+"""The idle timeout of a flow; Linux's connection tracking uses 30 to 120 s."""
 
-FLOWS_MAX = 16_384  # flows of one port at once; a new one replaces the one idle for longest
+FLOWS_MAX = 16_384  # the most flows of one port; a new flow evicts the least recently used
 SWEEP_S = 5.0  # the interval between searches for idle flows
 DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
 
@@ -51,8 +51,8 @@ class Flow:
             self.queued.append(data)
 
     def found(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
-        """Set the path to the task, and send the queued datagrams; close it if the flow has ended
-        meanwhile."""
+        """Set the functions that send to the task and close that connection, and send the queued
+        datagrams. If the flow has ended meanwhile, only call ``close``."""
         if self.has_ended:
             close()
             return
@@ -116,7 +116,7 @@ class UdpProxy(Proxy):
         flow = self.flows[sock, client] = Flow(target, self.loop.now)
         if self.forward.proxy_protocol:
             flow.send(proxy_header(client, sock.getsockname(), datagram=True))
-        question = StreamRequest(target.task_id, target.port, "udp")
+        request = StreamRequest(target.task_id, target.port, "udp")
 
         def answer(data: bytes) -> None:
             flow.last_active_at = self.loop.now
@@ -141,10 +141,10 @@ class UdpProxy(Proxy):
 
         if self.callbacks.is_here(target):
             self.callbacks.locate(
-                question, lambda address: self._on_located(address, flow, answer, lost)
+                request, lambda address: self._on_located(address, flow, answer, lost)
             )
         else:
-            self.callbacks.ask(target, question, answered)
+            self.callbacks.ask(target, request, answered)
         return flow
 
     def _on_located(
@@ -169,8 +169,8 @@ class UdpProxy(Proxy):
         flow.close()
 
     def _sweep(self) -> None:
-        old = self.loop.now - FLOW_IDLE_S
-        for key in [key for key, flow in self.flows.items() if flow.last_active_at < old]:
+        cutoff = self.loop.now - FLOW_IDLE_S
+        for key in [key for key, flow in self.flows.items() if flow.last_active_at < cutoff]:
             self._drop(key)
         if not self.is_closed:
             self.loop.call_later(SWEEP_S, self._sweep)

@@ -46,7 +46,8 @@ TASK_SETTINGS = {
 """A task has all ports of its namespace to itself, so those below 1024 need no privilege."""
 
 DUMP_ATTEMPTS = 20
-"""The attempts to read a list that changes meanwhile. A thousand addresses take milliseconds."""
+"""How often to retry a netlink dump that a concurrent change has interrupted. Dumping a thousand
+addresses takes only milliseconds."""
 
 ALIAS = "pyswarm"  # marks the interfaces that a node gives to tasks
 
@@ -62,7 +63,7 @@ class TaskInterface:
     name: str
     mac: str
     addresses: tuple[str, ...]
-    """With prefix lengths."""
+    """The addresses, with prefix lengths."""
     mtu: int = 0
     gateway: str = ""
     """The address of the default route; "" if the route does not use this interface."""
@@ -161,7 +162,8 @@ class Fabric:
 
     def clear(self, namespace: int, name: str = "") -> list[str]:
         """Remove the interfaces that an earlier node gave a task (only ``name``, if given), which
-        the kernel may not have removed yet. Return the names of the others, such as an engine's."""
+        the kernel may not have removed yet. Return the names of the other interfaces, such as those
+        that a container engine added."""
         others = []
         with namespaces.inside(namespace), IPRoute() as links:
             for link in dump_consistently(links.get_links):
@@ -226,9 +228,9 @@ class Fabric:
             filters.apply(filters.forwarding_script(name, is_on=False))
 
     def _add_segment(self, rule: Segment) -> None:
-        is_long = ":" in rule.host
+        is_ipv6 = ":" in rule.host
         links = self.links if rule.is_encrypted else self._on_host
-        mtu = min(self._host_mtu(links, rule.host) - VXLAN_BYTES[is_long], rule.mtu or MTU_MAX)
+        mtu = min(self._host_mtu(links, rule.host) - VXLAN_BYTES[is_ipv6], rule.mtu or MTU_MAX)
         bridge, tunnel = _bridge(rule), _tunnel(rule)
         if index := self._indexes.pop(tunnel, 0):  # an earlier attempt has failed halfway
             _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
@@ -243,7 +245,7 @@ class Fabric:
             vxlan_port=rule.port,
             vxlan_learning=False,
             vxlan_proxy=True,
-            **{"vxlan_local6" if is_long else "vxlan_local": rule.host},
+            **{"vxlan_local6" if is_ipv6 else "vxlan_local": rule.host},
         )
         self._indexes[tunnel] = self._index(tunnel)
         self.links.link("set", index=self._indexes[tunnel], mtu=mtu)
@@ -269,15 +271,22 @@ class Fabric:
             self.links.link("set", index=index, address=rule.mac)
         self.links.addr(action, index=index, address=plain, prefixlen=int(prefix))
 
-    def _change_neighbour(self, bridging: str, resolving: str, rule: Neighbour) -> None:
+    def _change_neighbour(self, fdb_action: str, neighbour_action: str, rule: Neighbour) -> None:
         """Add or remove a neighbour's forwarding entry, and its addresses' ARP or NDP entries."""
         index = self._indexes[_tunnel(self._segments[rule.network_id])]
         self.links.fdb(
-            bridging, ifindex=index, lladdr=rule.mac, dst=rule.host, port=rule.port, flags=NTF_SELF
+            fdb_action,
+            ifindex=index,
+            lladdr=rule.mac,
+            dst=rule.host,
+            port=rule.port,
+            flags=NTF_SELF,
         )
         for address in rule.addresses:
-            fields = {"state": "permanent"} if resolving != "del" else {}
-            self.links.neigh(resolving, ifindex=index, dst=address, lladdr=rule.mac, **fields)
+            fields = {"state": "permanent"} if neighbour_action != "del" else {}
+            self.links.neigh(
+                neighbour_action, ifindex=index, dst=address, lladdr=rule.mac, **fields
+            )
 
     def _host_mtu(self, links: IPRoute, host: str) -> int:
         """Return the MTU of the interface with this address, or else of the default route."""
@@ -300,8 +309,8 @@ class Fabric:
 
 
 def dump_consistently(ask: Callable[[], Iterable[Any]]) -> list[Any]:
-    """Return the kernel's complete list. The kernel sends long lists in parts, and marks one that
-    changed meanwhile (``NLM_F_DUMP_INTR``): then it is read again, as in Docker."""
+    """Return the kernel's complete list. The kernel sends long lists in parts, and marks a list
+    that changed meanwhile (``NLM_F_DUMP_INTR``): then it is read again, as in Docker."""
     for _ in range(DUMP_ATTEMPTS):
         with suppress(NetlinkDumpInterrupted):
             return list(ask())
@@ -320,8 +329,8 @@ def _configure(links: IPRoute, plug: TaskInterface) -> None:
     """Configure the task's end of an interface, from within its namespace."""
     index = links.link_lookup(ifname=plug.name)[0]
     if any(":" in address for address in plug.addresses):  # Docker disables IPv6 in its namespaces
-        own = f"ipv6/conf/{plug.name}"
-        namespaces.set_sysctls({f"{own}/accept_dad": "0", f"{own}/disable_ipv6": "0"})
+        sysctl_dir = f"ipv6/conf/{plug.name}"
+        namespaces.set_sysctls({f"{sysctl_dir}/accept_dad": "0", f"{sysctl_dir}/disable_ipv6": "0"})
     for address in plug.addresses:
         plain, _, prefix = address.partition("/")
         links.addr("add", index=index, address=plain, prefixlen=int(prefix))

@@ -69,8 +69,8 @@ def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
         lines += [f"add chain inet pyswarm {chain}", f"flush chain inet pyswarm {chain}"]
         if rule.targets:
             family = "ip" if table == "services4" else "ip6"
-            turns = ", ".join(f"{number} : {to}" for number, to in enumerate(rule.targets))
-            choice = f"numgen inc mod {len(rule.targets)} map {{ {turns} }}"
+            entries = ", ".join(f"{number} : {to}" for number, to in enumerate(rule.targets))
+            choice = f"numgen inc mod {len(rule.targets)} map {{ {entries} }}"
             lines.append(f"add rule inet pyswarm {chain} dnat {family} to {choice}")
         lines.append(f"add element inet pyswarm {table} {{ {rule.address} : goto {chain} }}")
     return "\n".join(lines)
@@ -85,8 +85,9 @@ def forwarding_script(bridge: str, *, is_on: bool) -> str:
 def gateway(name: str, subnet: str) -> str:
     """Return the table that lets a node's tasks reach the outside, but not each other.
 
-    Only replies are forwarded to tasks, and connections that a NAT rule of the host's administrator
-    sends there. Published ports need no rule, because the node connects to them from the host.
+    The only packets forwarded to tasks are replies, and connections that a NAT rule of the host's
+    administrator sends there. Published ports need no rule, because the node connects to them from
+    the host.
 
     VXLAN and WireGuard packets between hosts (:func:`notrack_script`) bypass connection tracking:
     each connection inside has its own UDP source port, and would take an entry in the host's table.
@@ -120,7 +121,8 @@ table ip {name} {{
 def no_routing(name: str) -> str:
     """Return the table that keeps a host from becoming a router when a node enables forwarding.
 
-    Bridges are exempt: a container engine that starts later needs forwarding, and filters its own.
+    Bridges are exempt: a container engine that starts later needs forwarding, and filters the
+    traffic of its bridges itself.
     """
     return f"""
 table ip {name} {{

@@ -24,7 +24,8 @@ RECORD = "pyswarm-forwarding"
 
 
 def enable() -> None:
-    """Enable forwarding. The node's link must exist already, so that other nodes see its need."""
+    """Enable forwarding. The node's link must exist already, so that other nodes see that this node
+    needs forwarding."""
     if _read(FORWARDING) == "1":
         return
     newest = max(index for index, _, _ in _links())

@@ -79,9 +79,7 @@ class Gateway:
         new = [port for port in dict.fromkeys(ports) if port not in self._untracked_ports]
         if new:
             with namespaces.inside(self._fabric.host):
-                filters.apply(
-                    "\n".join(filters.notrack_script(self.name, address) for address in new)
-                )
+                filters.apply("\n".join(filters.notrack_script(self.name, port) for port in new))
             self._untracked_ports.update(dict.fromkeys(new))
 
     def close(self) -> None:
@@ -101,6 +99,6 @@ def _used_networks(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
         with suppress(ValueError):  # a name or an IPv6 address
             networks.append(IPv4Network(host))
     for route in dump_consistently(lambda: links.get_routes(family=socket.AF_INET)):
-        if (to := route.get("dst")) and route.get("dst_len"):
-            networks.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
+        if (destination := route.get("dst")) and route.get("dst_len"):
+            networks.append(IPv4Network(f"{destination}/{route['dst_len']}", strict=False))
     return networks

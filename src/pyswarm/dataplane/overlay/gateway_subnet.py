@@ -1,4 +1,5 @@
-"""Chooses the subnet between a host and its tasks. It hides any real network that it overlaps."""
+"""Chooses the subnet between a host and its tasks. The subnet must be unused, because it would hide
+any real network that it overlaps."""
 
 from __future__ import annotations
 
@@ -10,7 +11,8 @@ from pyswarm.errors import InvalidArgument
 PREFIX = 20
 POOL_VARIABLE = "PYSWARM_GATEWAY_POOL"
 POOLS = tuple(map(IPv4Network, ("172.20.0.0/14", "172.24.0.0/14", "172.16.0.0/12")))
-"""The ends of 172.16.0.0/12 come last: engines begin at one, and cloud networks use the other."""
+"""The ends of 172.16.0.0/12 come last: container engines allocate from its low end, and cloud
+networks use its high end."""
 
 SITE_PREFIX = 16  # the usual size of a cloud network, of which a host sees only its own zone
 CATCH_ALL_PREFIX = 8  # wider routes, such as a VPN's 0.0.0.0/1, stand for the default route
@@ -42,9 +44,11 @@ def free_subnet(
 
     Raises ``OSError`` if every subnet overlaps ``used``.
     """
-    known = [network for network in used if network.prefixlen >= CATCH_ALL_PREFIX]
-    sites = [network.supernet(new_prefix=min(network.prefixlen, SITE_PREFIX)) for network in known]
-    for avoided in (sites, known):
+    specific = [network for network in used if network.prefixlen >= CATCH_ALL_PREFIX]
+    sites = [
+        network.supernet(new_prefix=min(network.prefixlen, SITE_PREFIX)) for network in specific
+    ]
+    for avoided in (sites, specific):
         for pool in pools:
             blocks = list(pool.subnets(new_prefix=PREFIX))
             first = seed % len(blocks)

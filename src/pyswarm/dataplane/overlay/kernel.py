@@ -37,7 +37,8 @@ def _raises_os_error(function: Callable[P, T]) -> Callable[P, T]:
 
 class Kernel:
     """Applies rules and connects tasks. It is created and used in one thread, which enters the
-    fabric's namespace; only ``pings`` is for any thread. All methods raise ``OSError``."""
+    fabric's namespace; only ``pings`` may be used from any thread. All methods raise
+    ``OSError``."""
 
     @_raises_os_error
     def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
@@ -51,7 +52,7 @@ class Kernel:
 
     @_raises_os_error
     def close(self) -> None:
-        """Remove everything that was made."""
+        """Remove the gateway and the fabric."""
         try:
             self._gateway.close()
         finally:
@@ -82,9 +83,10 @@ class Kernel:
         *,
         has_default_route: bool,
     ) -> tuple[int, list[int], str]:
-        """Add a task's interfaces and one to the host, which gets the ``other`` addresses too.
+        """Add a task's overlay interfaces, and a gateway interface to the host, which also gets the
+        ``other`` addresses.
 
-        Return the task's namespace, the indexes of the interfaces' ends here, and the address at
+        Return the task's namespace, the indexes of the veth peers in the fabric, and the address at
         which the host reaches the task.
         """
         address = self._gateway.lease()
@@ -95,10 +97,10 @@ class Kernel:
             taken = self._fabric.clear(descriptor) if namespace is not None else []
             names = (name for number in count() if (name := f"eth{number}") not in taken)
             plugs = [attrs.evolve(plug, name=next(names)) for plug in plugs]
-            last = self._gateway.plug(
+            gateway_interface = self._gateway.plug(
                 next(names), address, has_default_route=has_default_route, more=other
             )
-            return descriptor, self._fabric.plug(descriptor, [*plugs, last]), address
+            return descriptor, self._fabric.plug(descriptor, [*plugs, gateway_interface]), address
         except BaseException:
             os.close(descriptor)
             self._gateway.release(address)
@@ -106,8 +108,9 @@ class Kernel:
 
     @_raises_os_error
     def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
-        """Add one interface to a stand-alone container, and none to the host: its engine provides
-        that. The name is not ``ethN``, which the engine may need later. Return as :meth:`plug`."""
+        """Add one overlay interface to a stand-alone container. It needs no gateway interface,
+        because its engine provides one. The name is not ``ethN``, which the engine may need later.
+        The result is like that of :meth:`plug`."""
         plug = attrs.evolve(plug, name=f"overlay{plug.bridge[1:]}")
         self._fabric.clear(namespace, plug.name)
         ports = self._fabric.plug(namespace, [plug])

@@ -72,7 +72,8 @@ def new() -> int:
 
 def close_sockets_on_fork(namespace: int) -> None:
     """Keep the current sockets of ``namespace`` out of forked children, including those that
-    libraries opened. A single one would keep the namespace, its links and their ports alive."""
+    libraries opened. A single inherited socket would keep the namespace, its links and their ports
+    alive."""
     import fcntl  # Unix only
 
     wanted = os.fstat(namespace)

@@ -1,7 +1,7 @@
 """ICMP pings to other nodes at their addresses on the overlay networks; their kernels answer.
 
 The sockets stay in the namespace in which they were opened, so the pings take the same path as the
-networks' own traffic, and no host on that path can tell them from it.
+networks' own traffic, and no host on that path can distinguish the pings from that traffic.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Each message becomes rules (:mod:`pyswarm.network.overlay`), and their difference to the rules in
 force is applied. A task that uses a network gets a network namespace with an interface for each of
-its networks, and one to the outside (:meth:`TaskNetworks.attach`).
+its networks, and another interface to the outside (:meth:`TaskNetworks.attach`).
 """
 
 from __future__ import annotations
@@ -80,7 +80,8 @@ def has_overlay_networking(executor: object) -> bool:
 
 @attrs.define(eq=False)
 class _TaskAttachment:
-    """A task's namespace, the other ends of its interfaces, and its address for the host."""
+    """A task's namespace, the indexes of its veth peers, and the address at which the host reaches
+    it."""
 
     namespace: int
     ports: list[int]
@@ -100,7 +101,8 @@ class TaskNetworks:
         self._view = view
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()
-        """The networks that are being removed; a task that needs one waits until it is back."""
+        """The networks that are being removed; a task that needs such a network waits until it has
+        been created again."""
         self._refusal = ""  # why the kernel refused the latest rules; "" once it has accepted them
         self._agent = agent
         self._observe = observe
@@ -198,29 +200,29 @@ class TaskNetworks:
         await self.wait_known(task)
         if not self.is_on:
             raise TaskFailed("the node has stopped")
-        async with self._attaching:  # also against a task that is attached twice
-            known = self._attached.get(task.id)
-            if known is not None and not known.is_in(namespace):
+        async with self._attaching:  # also prevents attaching a task twice
+            attached = self._attached.get(task.id)
+            if attached is not None and not attached.is_in(namespace):
                 await self.detach(task.id)
-                known = None
-            if known is None:
+                attached = None
+            if attached is None:
                 try:
                     kernel = await self._ensure_kernel()
-                    known = await self._thread.run(self._plug, kernel, task, namespace)
+                    attached = await self._thread.run(self._plug, kernel, task, namespace)
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
-                self._attached[task.id] = known
-        return Attachment(known.namespace, known.address)
+                self._attached[task.id] = attached
+        return Attachment(attached.namespace, attached.address)
 
     async def run_within(
         self, task_id: str, function: Callable[P, Sequence[T]], *args: P.args, **kwargs: P.kwargs
     ) -> Sequence[T]:
         """Call a function in the namespace of an attached task: sockets that it opens stay there.
         Return an empty sequence if the task has ended meanwhile."""
-        known = self._attached.get(task_id)
-        if known is None:
+        attached = self._attached.get(task_id)
+        if attached is None:
             return ()
-        return await self.run_in_namespace(known.namespace, partial(function, *args, **kwargs))
+        return await self.run_in_namespace(attached.namespace, partial(function, *args, **kwargs))
 
     async def run_in_namespace(
         self, namespace: int, function: Callable[[], Sequence[T]]
@@ -242,9 +244,9 @@ class TaskNetworks:
 
     async def detach(self, task_id: str) -> None:
         """Remove the interfaces of an ended task."""
-        known = self._attached.pop(task_id, None)
-        if known is not None and self._kernel is not None:
-            await self._thread.run(self._unplug, self._kernel, known)
+        attached = self._attached.pop(task_id, None)
+        if attached is not None and self._kernel is not None:
+            await self._thread.run(self._unplug, self._kernel, attached)
 
     # -- helpers
 
@@ -313,7 +315,7 @@ class TaskNetworks:
     async def _ping_loop(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
-        reach, pinged = ReachabilityTracker(), dict[str, str]()
+        tracker, pinged = ReachabilityTracker(), dict[str, str]()
         while self.is_on:
             await trio.sleep(PING_INTERVAL_S)
             if (kernel := self._kernel) is None:
@@ -324,19 +326,20 @@ class TaskNetworks:
                 id: node for id, node in self._view.nodes().items() if not is_loopback(node.host)
             }
             nodes.pop(self._agent.node_id, None)
-            before = reach.lost
-            turn = reach.next_round(
+            lost_before = tracker.lost
+            to_ping = tracker.next_round(
                 nodes, [id for id, address in pinged.items() if address in replies]
             )
-            pinged = {id: nodes[id].addresses[0] for id in turn}
+            pinged = {id: nodes[id].addresses[0] for id in to_ping}
             kernel.pings.send(pinged.values())
-            if reach.lost != before:
-                self._observe("networks.reach", "warning", {"lost": sorted(reach.lost)})
-                self._touch(self._view.lose(reach.lost))
+            if tracker.lost != lost_before:
+                self._observe("networks.reach", "warning", {"lost": sorted(tracker.lost)})
+                self._touch(self._view.lose(tracker.lost))
 
     async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
-        async with self._opening:  # a second one would take the first one's namespace for the host
+        # a second Kernel would mistake the first one's namespace for the host's
+        async with self._opening:
             if self._kernel is None:
                 try:
                     node_id, peers = self._agent.node_id, self._peers()
@@ -352,7 +355,7 @@ class TaskNetworks:
         return [*managers, *(node.host for node in self._view.nodes().values())]
 
     async def wait_known(self, task: Task) -> None:
-        """Wait until all networks of a task are in force here."""
+        """Wait until all networks of a task are set up in this node's kernel."""
         for network in task.networks:
             view = self._view.networks.get(network.network_id)
             if view is not None and view.network.is_encrypted and not self._key:
@@ -360,22 +363,22 @@ class TaskNetworks:
                 raise TaskRejected(
                     f"network {name} is encrypted, and the kernel of this node has no WireGuard"
                 )
-        names: list[str] = []
+        pending_ids: list[str] = []
         with trio.move_on_after(KNOWN_WITHIN_S):
-            while names := [
+            while pending_ids := [
                 attachment.network_id
                 for attachment in task.networks
                 if not self._is_ready(attachment)
             ]:
                 if self._refusal:
-                    view = self._view.networks.get(names[0])
-                    name = names[0] if view is None else view.network.spec.name
+                    view = self._view.networks.get(pending_ids[0])
+                    name = pending_ids[0] if view is None else view.network.spec.name
                     raise TemporaryFailure(
                         f"network {name} cannot be set up on this node: {self._refusal}"
                     )
                 await self._applied.wait()
-        if names:
-            raise TemporaryFailure(f"network {names[0]} is not known on this node yet")
+        if pending_ids:
+            raise TemporaryFailure(f"network {pending_ids[0]} is not known on this node yet")
 
     def _is_ready(self, attachment: Any) -> bool:
         id = attachment.network_id
@@ -391,29 +394,31 @@ class TaskNetworks:
         """Add the interfaces of a task. Runs in the thread."""
         plugs: list[TaskInterface] = []
         networks: list[Network] = []
-        other: list[str] = []
+        ingress_addresses: list[str] = []
         for network in task.networks:
-            known = self._view.networks.get(network.network_id)
-            if known is None:  # ingress, whose traffic arrives through the gateway
-                other += [f"{address.partition('/')[0]}/32" for address in network.addresses]
+            view = self._view.networks.get(network.network_id)
+            if view is None:  # ingress, whose traffic arrives through the gateway
+                ingress_addresses += [
+                    f"{address.partition('/')[0]}/32" for address in network.addresses
+                ]
                 continue
-            networks.append(known.network)
+            networks.append(view.network)
             plain = [address.partition("/")[0] for address in network.addresses]
-            addresses = tuple([with_prefix(known.network, address) for address in plain])
+            addresses = tuple([with_prefix(view.network, address) for address in plain])
             name = f"eth{len(plugs)}"
             plugs.append(kernel.plug_of(network.network_id, name, mac_of(plain[0]), addresses))
         if task.spec.attachment is not None and namespace is not None:
             return _TaskAttachment(*kernel.plug_one(plugs[0], namespace))
-        has_default_route = bool(other) or not all(
-            network_attachment.spec.internal for network_attachment in networks
+        has_default_route = bool(ingress_addresses) or not all(
+            joined.spec.internal for joined in networks
         )
         return _TaskAttachment(
-            *kernel.plug(plugs, other, namespace, has_default_route=has_default_route)
+            *kernel.plug(plugs, ingress_addresses, namespace, has_default_route=has_default_route)
         )
 
-    def _unplug(self, kernel: Kernel, known: _TaskAttachment) -> None:
-        kernel.unplug(known.ports, known.address)
-        os.close(known.namespace)
+    def _unplug(self, kernel: Kernel, attached: _TaskAttachment) -> None:
+        kernel.unplug(attached.ports, attached.address)
+        os.close(attached.namespace)
 
     def _report_failure(self, error: OSError) -> None:
         hint = "this kernel needs bridges, VXLAN and NAT by nftables, and the VXLAN port free"
@@ -427,7 +432,8 @@ def _open(node_id: str, key: str, peers: Sequence[str]) -> Kernel:
 
 
 def _clean_up_after_killed_nodes() -> None:
-    """Remove their nftables tables, and restore the forwarding setting that they changed."""
+    """Remove the nftables tables of killed nodes, and restore the forwarding setting that they
+    changed."""
     filters.sweep()
     if any(name.startswith("pyswarm-forwarding") for name in filters.tables()):
         from pyswarm.dataplane.overlay import forwarding  # imports pyroute2, which takes long

@@ -21,8 +21,8 @@ OVERHEAD_BYTES = 60, 80
 
 
 class WireGuardInterface:
-    """The node's end of all tunnels: an interface in ``namespace``, that of the calling thread. Its
-    encrypted packets are sent and received in the host's namespace."""
+    """The node's end of all tunnels: an interface in ``namespace``, which must be the calling
+    thread's namespace. Its encrypted packets are sent and received in the host's namespace."""
 
     def __init__(
         self, rule: Tunnels, key: str, links: IPRoute, on_host: IPRoute, namespace: int, mtu: int
@@ -63,7 +63,8 @@ class WireGuardInterface:
         )
 
     def remove_peer(self, peer: Peer) -> None:
-        """Remove a network from the users of a tunnel, and the tunnel with its last one."""
+        """Remove a network from the users of a tunnel, and remove the tunnel once no network uses
+        it."""
         users = self._users.get(peer.key, {})
         users.pop(peer.network_id, None)
         if not users and self._users.pop(peer.key, None) is not None:

@@ -2,19 +2,19 @@
 
 ``unshare`` starts a Python interpreter in new user and network namespaces, where it has root's
 rights, and this file's source is its program. If tasks have survived an earlier node, it gets a
-descriptor of their user namespace as its argument, and enters that one instead. It only carries out
-requests; all knowledge of networks is in :mod:`pyswarm.dataplane.rootless.userns`.
+descriptor of their user namespace as its argument, and enters that namespace instead. It only
+carries out requests; all knowledge of networks is in :mod:`pyswarm.dataplane.rootless.userns`.
 
-Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each has its own process, so
-that a request for sockets need not wait for a script. A request is JSON, and may carry a
-descriptor; the answer is an error message, or "":
+Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each socket is served by its
+own process, so that a request for sockets need not wait for a script. A request is JSON, and may
+carry a descriptor; the answer is an error message, or "":
 
 ``run SCRIPT``        run it with ``sh``; ``$NAMESPACE`` is the path of the descriptor
 ``new``               make a network namespace, and return its descriptor
 ``open KIND COUNT``   open sockets, in the network namespace of the descriptor, if any
 ``guard``             kill the process of the descriptor when the socket is closed
 
-When the node closes its end of the sockets, or ends itself, both processes end, and the kernel
+When the node closes its end of the sockets, or exits, both processes end, and the kernel
 removes the namespaces in which no task is left.
 """
 

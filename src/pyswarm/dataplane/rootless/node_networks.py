@@ -102,8 +102,8 @@ class NodeNetworks(overlay.TaskNetworks):
 
     async def is_for(self, task: Task) -> bool:
         ports = task.endpoint.ports if task.endpoint is not None else ()
-        is_open_here = any(port.publish_mode is PublishMode.HOST for port in ports)
-        if self.is_on and self._forwards_host_ports and is_open_here:
+        has_host_port = any(port.publish_mode is PublishMode.HOST for port in ports)
+        if self.is_on and self._forwards_host_ports and has_host_port:
             return True  # the node forwards these ports to the task's namespace
         return await super().is_for(task)
 
@@ -149,13 +149,8 @@ class NodeNetworks(overlay.TaskNetworks):
     async def open_inside(self, task: Task, address: str, kind: int) -> socket.socket:
         """Open a socket in a task's namespace, to reach an address on one of its networks. Raises
         ``OSError`` for any other address, and if the task has ended."""
-        known = [self._view.networks.get(network.network_id) for network in task.networks]
-        subnets = [
-            ip_network(ipam.subnet)
-            for attachment in known
-            if attachment
-            for ipam in attachment.network.ipam
-        ]
+        views = [self._view.networks.get(network.network_id) for network in task.networks]
+        subnets = [ip_network(ipam.subnet) for view in views if view for ipam in view.network.ipam]
         if ":" in address or not any(ip_address(address) in subnet for subnet in subnets):
             raise OSError(f"{address} is on none of the task's networks")
         if task.id in self._plugged and self.space is not None:
@@ -167,8 +162,8 @@ class NodeNetworks(overlay.TaskNetworks):
     async def detach(self, task_id: str) -> None:
         if self.space is None:
             await super().detach(task_id)
-        elif (known := self._plugged.pop(task_id, None)) is not None:
-            await self._thread.run(self.space.unplug, *known)
+        elif (plugged := self._plugged.pop(task_id, None)) is not None:
+            await self._thread.run(self.space.unplug, *plugged)
 
     def open_socket(self, kind: int) -> socket.socket:
         """Open a socket in the router namespace, from any thread. Raises ``OSError``."""
@@ -205,15 +200,13 @@ class NodeNetworks(overlay.TaskNetworks):
         networks: list[tuple[str, str]] = []
         has_default_route = not task.networks
         for network in task.networks:
-            known = self._view.networks.get(network.network_id)
-            has_default_route = (
-                has_default_route or known is None or not known.network.spec.internal
-            )
-            subnets = [ip_network(ipam.subnet) for ipam in known.network.ipam] if known else []
+            view = self._view.networks.get(network.network_id)
+            has_default_route = has_default_route or view is None or not view.network.spec.internal
+            subnets = [ip_network(ipam.subnet) for ipam in view.network.ipam] if view else []
             for text in network.addresses:
                 address = ip_address(text.partition("/")[0])
-                around = [str(subnet) for subnet in subnets if address in subnet]
-                if around and address.version == 4:
-                    networks.append((str(address), around[0]))
-                    self._subnets[network.network_id] = (around[0],)
+                containing = [str(subnet) for subnet in subnets if address in subnet]
+                if containing and address.version == 4:
+                    networks.append((str(address), containing[0]))
+                    self._subnets[network.network_id] = (containing[0],)
         return space.plug(networks, has_default_route=has_default_route, existing=namespace)

@@ -52,7 +52,8 @@ echo 1 > /proc/sys/net/ipv4/ip_forward
 """A script that tries every operation that the kernel may refuse, before any task needs it."""
 
 SYSTEM_DIRECTORIES = ":/usr/local/sbin:/usr/sbin:/sbin"
-"""The folders of ``nft`` on many systems, which are not in an ordinary user's ``PATH``."""
+"""The directories that hold ``nft`` on many systems, and that are not in an ordinary user's
+``PATH``."""
 
 PROGRAMS = ("unshare", "nsenter", "ip", "nft")
 
@@ -73,10 +74,10 @@ table ip pyswarm {{
 """Redirects DNS questions in a task's namespace to the server's hidden port, so that the task's
 program may listen at port 53 itself."""
 
-MTU = 65_520  # no packet on a veth leaves the host unchanged: the stack makes new ones
+MTU = 65_520  # safe, because the user-mode stack builds new packets for the host's network
 
 SOCKET_BATCH = 32
-"""Sockets that one request opens, so that few clients wait for the keeper process."""
+"""How many sockets one request opens, so that few clients wait for the keeper process."""
 
 PACKET_BYTES_MAX = 4096
 
@@ -160,9 +161,9 @@ def missing() -> str:
     """Return what this host lacks for tasks' networks without root, or "" if nothing."""
     if sys.platform != "linux":
         return "overlay networking needs Linux"
-    lacks = [program for program in PROGRAMS if not _find_program(program)]
-    if lacks:
-        return f"overlay networking needs root, or the program {lacks[0]}"
+    missing_programs = [program for program in PROGRAMS if not _find_program(program)]
+    if missing_programs:
+        return f"overlay networking needs root, or the program {missing_programs[0]}"
     if not any(map(_find_program, STACKS)):
         return f"overlay networking needs root, or one of the programs {' and '.join(STACKS)}"
     if not os.access(TUN, os.R_OK | os.W_OK):
@@ -197,7 +198,8 @@ class UserNamespace:
 
     def __init__(self) -> None:
         self.owner: int = -1  # a descriptor of the user namespace
-        self._former: list[int] = []  # that of an earlier node's, in which tasks have survived
+        # a descriptor of an earlier node's user namespace, if tasks survived in it
+        self._former: list[int] = []
         self._opening = Lock()
         self._request_locks = Lock(), Lock()
         self._connections: tuple[socket.socket, ...] = ()
@@ -247,7 +249,7 @@ class UserNamespace:
         [namespace] = self._request(["new"]) if existing is None else [os.dup(existing)]
         address, gateway = self._link_subnet.allocate(), self._link_subnet.gateway
         veth, networks = _veth_name(address), tuple(networks)
-        outer = [
+        router_commands = [
             f"link add {veth} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
             f"link set {veth} up",
             f"route add {address} dev {veth}",
@@ -257,7 +259,7 @@ class UserNamespace:
                 for task_address, _ in networks
             ],
         ]
-        inner = [
+        task_commands = [
             "link set lo up",
             f"address add {address}/32 dev eth0",
             *[f"address add {task_address}/32 dev eth0" for task_address, _ in networks],
@@ -269,14 +271,16 @@ class UserNamespace:
             ],
             *([f"route add default via {gateway}"] if has_default_route else []),
         ]
-        same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
+        subnet_pairs = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
         script = TASK_SCRIPT.format(
-            outer="\n".join(outer), inner="\n".join(inner), hide=hiding_script(HIDDEN_PORT)
+            outer="\n".join(router_commands),
+            inner="\n".join(task_commands),
+            hide=hiding_script(HIDDEN_PORT),
         )
         if existing is not None:
             script = CLEAR_SCRIPT + script
-        if same:
-            script += f"nft 'add element ip pyswarm same {{ {same} }}'\n"
+        if subnet_pairs:
+            script += f"nft 'add element ip pyswarm same {{ {subnet_pairs} }}'\n"
         try:
             self._request(["run", script], namespace)
         except BaseException:
@@ -312,7 +316,7 @@ class UserNamespace:
 
     def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
         descriptors = self._request(["open", int(kind), count], *namespace, line=1)
-        return [fork.close_on_fork(socket.socket(fileno=program)) for program in descriptors]
+        return [fork.close_on_fork(socket.socket(fileno=descriptor)) for descriptor in descriptors]
 
     # -- processes
 
@@ -399,15 +403,15 @@ class UserNamespace:
             if self._is_closed and line:
                 raise OSError("the node has stopped")
             socket.send_fds(self._connections[line], [json.dumps(request).encode()], descriptors)
-            answer, found, _, _ = socket.recv_fds(
+            answer, received, _, _ = socket.recv_fds(
                 self._connections[line], PACKET_BYTES_MAX, SOCKET_BATCH
             )
-        for descriptor in found:
+        for descriptor in received:
             os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
         error = json.loads(answer) if answer else KEEPER_GONE
         if error:
             raise OSError(f"networks of tasks: {error}")
-        return list(found)
+        return list(received)
 
 
 def _veth_name(address: str) -> str:
