@@ -4,6 +4,12 @@
 objects of :mod:`pyswarm.model`. To see how it works, read ``node`` (what is known of a node),
 ``shape`` (what a task needs), ``filters``, ``pools`` and ``tree`` (the ranking of nodes), then
 ``state``, ``placement``, ``reservations``, ``contention`` and ``scheduler``.
+
+Terms that recur in these modules: a *shape* is what a task needs from a node, shared by all tasks
+with equal needs. A *group* is the waiting tasks of one service and spec version, and it is *due*
+while it needs a decision. *Room* is free resources and host ports on a node. A *gang* is a service
+whose tasks are placed all together or not at all. A *preassigned* task was created for a particular
+node, as in a global service. A *turn* is a position in the scheduler's queue.
 """
 
 from __future__ import annotations

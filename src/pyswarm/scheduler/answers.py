@@ -12,16 +12,18 @@ T = TypeVar("T")
 
 
 class NodeAnswers(Generic[T]):
-    """The answers to one question by node index. Nodes without an answer take no memory."""
+    """The cached results of one function of a node, by node index. A result of None is not stored,
+    so such nodes take no memory."""
 
     __slots__ = ("found", "since", "_volatile", "_positions")
 
     def __init__(self, since: float) -> None:
         self.found: dict[int, T] = {}
         self.since: float = since
-        """For backfill: the answers hold for tasks that began to wait at this time or later."""
-        self._volatile: list[int] = []
-        self._positions = (-1, -1)
+        """For backfill: the answers are valid for tasks that began to wait at this time or
+        later."""
+        self._volatile: list[int] = []  # nodes to evaluate again even if they have not changed
+        self._positions = (-1, -1)  # in the change logs `freed` and `altered`
 
     def forget(self, indexes: Iterable[int]) -> None:
         """Drop the answers of these nodes. The next :meth:`catch_up` computes them again."""
@@ -32,8 +34,8 @@ class NodeAnswers(Generic[T]):
     def catch_up(
         self, state: ClusterState, evaluate: Callable[[NodeInfo], tuple[T | None, bool]]
     ) -> Mapping[int, T]:
-        """Return the current answers. ``evaluate`` returns a node's answer, and whether that stays
-        valid until the node or its tasks change."""
+        """Return the current answers. ``evaluate`` returns a node's answer, and whether the answer
+        stays valid until the node or its tasks change."""
         freed = state.freed.since(self._positions[0])
         altered = state.altered.since(self._positions[1])
         self._positions = (state.freed.end, state.altered.end)

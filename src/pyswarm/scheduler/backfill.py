@@ -2,14 +2,16 @@
 
 The scheduler does not know when tasks end. It expects jobs to end, and services to stay. A waiting
 task reserves a node if it would fit there without the jobs, the tasks of lower priority, and the
-*later work*: slots that first asked for room after it began to wait. Later work then gets only what
-the reservation leaves free, as with backfill in Slurm.
+*later work*: slots that first asked for room after the task began to wait. Later work then gets
+only what the reservation leaves free, as with backfill in Slurm.
 
-So a task that only older services keep out, or that fits on no node, holds up nobody. When those
-services are gone, it needs to wait only for the tasks that have overtaken it until then.
+A task therefore delays no other task if older services occupy the room that it needs, or if it fits
+on no node. When those services are gone, it needs to wait only for the tasks that have overtaken it
+until then.
 
-A node on which only jobs are in the way comes first, since they are certain to end. Among equals,
-a task keeps its node, or else takes the one that lacks least.
+A node on which only jobs must end is preferred, since jobs are certain to end. Among such nodes, a
+task keeps the node that it has reserved already, or else takes the node with the smallest shortage
+of resources.
 """
 
 from __future__ import annotations
@@ -28,11 +30,12 @@ from pyswarm.scheduler.state import is_job
 
 NEVER = float("inf")
 
-Rank = tuple[bool, float, int]  # whether services must end, what the node lacks, and its index
+Rank = tuple[bool, float, int]  # whether services must end, the node's shortage, and its index
 
 
 class Backfill:
-    """One search for reservations for tasks of ``service_id`` that wait ``since`` a cluster time.
+    """One search for reservations for tasks of ``service_id``, which have been waiting since the
+    cluster time ``since``.
 
     ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
     """
@@ -54,36 +57,41 @@ class Backfill:
         self._taken: dict[int, list[Task]] = {}  # placeholders by node index
         self._trials: dict[int, NodeInfo] = {}  # nodes as they will be, with these placeholders
         self._counts: dict[int, int] = {}
-        self._keeps_some = False  # whether the service may have reservations in force
+        self._may_have_reservations = False  # whether the service may have reservations in force
 
     def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> None:
-        """Find a node for as many tasks as possible, beside the service's ``earlier`` placeholders,
-        which are not on their nodes yet."""
+        """Find a node for as many tasks as possible. ``earlier`` has the service's placeholders
+        from previous searches, which take room although they are not on their nodes yet."""
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
-        self._keeps_some = len(waiting) < len(waiting[0][0].tasks)
+        self._may_have_reservations = len(waiting) < len(waiting[0][0].tasks)
         for placeholder in earlier:
             self._add(state.by_id[placeholder.node_id], placeholder)
         for since in (NEVER, self._since):  # at first, no service is expected to end
-            left: dict[TaskGroup, list[Task]] = {}
+            remaining: dict[TaskGroup, list[Task]] = {}
             self._trials = {}
             for group, task in waiting:
                 group.counts = self._counts
                 if task.id in self.reservations:
                     continue
                 info = state.by_id.get(task.node_id) or state.node_set_aside_for(task)
-                if (info is None or not self._take(info, group, task, since)) and not task.node_id:
-                    left.setdefault(group, []).append(task)
-            for group, tasks in left.items():
+                if (
+                    info is None or not self._try_reserve(info, group, task, since)
+                ) and not task.node_id:
+                    remaining.setdefault(group, []).append(task)
+            for group, tasks in remaining.items():
                 tasks.reverse()
                 for needs_services, _, index in self._ranked(group):
                     if not tasks or (needs_services and since == NEVER):
                         break
-                    while tasks and self._take(state.node_at(index), group, tasks[-1], since):
+                    while tasks and self._try_reserve(
+                        state.node_at(index), group, tasks[-1], since
+                    ):
                         tasks.pop()
 
     def may_gain_room(self, info: NodeInfo, shape: Shape) -> bool:
-        """Return whether tasks are expected to end on a node that may let a task fit there."""
+        """Return whether a task of this shape may fit on a node once the expected tasks there
+        end."""
         ending = filter(self.is_expected_to_end, info.tasks.values())
         if not any(self._state.filters or _competes(task, shape) for task in ending):
             return False
@@ -92,22 +100,22 @@ class Backfill:
     def _may_fit(self, info: NodeInfo, shape: Shape) -> bool:
         if not shape.admits(info):
             return False
-        trial = self._later(info, self._since)
+        trial = self._future_node(info, self._since)
         return shape.has_room(trial) and shape.ports_free(trial)
 
     def is_expected_to_end(self, task: Task) -> bool:
         """Return whether the waiting tasks can expect to get the room of a task on a node."""
-        return self._ends(task, self._since)
+        return self._will_end(task, self._since)
 
     def _ranked(self, group: TaskGroup) -> list[Rank]:
         """Return the nodes that are worth trying, best first."""
         answers: NodeAnswers[Rank] = self._state._answers_for("backfill", group, self._since)
-        common, shape = Backfill(self._state, self._priority, answers.since), group.shape
+        shared_search, shape = Backfill(self._state, self._priority, answers.since), group.shape
 
         def evaluate(info: NodeInfo) -> tuple[Rank | None, bool]:
-            if not common._may_fit(info, shape):
+            if not shared_search._may_fit(info, shape):
                 return None, True
-            needs_services = not shape.fits(common._later(info, NEVER))
+            needs_services = not shape.fits(shared_search._future_node(info, NEVER))
             return (needs_services, _shortage(info, shape), info.index), True
 
         def is_own(task: Task) -> bool:
@@ -115,15 +123,18 @@ class Backfill:
 
         # The group's reservations that were not lifted must not change the order.
         ranks = dict(answers.catch_up(self._state, evaluate))
-        for info in map(self._state.node_at, list(ranks) if self._keeps_some else ()):
+        for info in map(self._state.node_at, list(ranks) if self._may_have_reservations else ()):
             if any(map(is_own, info.tasks.values())):
                 ranks[info.index] = evaluate(without(info, is_own))[0] or ranks[info.index]
         return sorted(ranks.values())
 
-    def _take(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
+    def _try_reserve(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
+        """Reserve a node for a task if it will fit there, and return whether it will."""
         state = self._state
         if (trial := self._trials.get(info.index)) is None:
-            trial = self._trials[info.index] = without(info, lambda one: self._ends(one, since))
+            trial = self._trials[info.index] = without(
+                info, lambda other: self._will_end(other, since)
+            )
             for placeholder in self._taken.get(info.index, ()):
                 trial.add(placeholder)
         if state.rejected_by(trial, group) is not None:
@@ -138,13 +149,16 @@ class Backfill:
         self._taken.setdefault(info.index, []).append(placeholder)
         self._counts[info.index] = self._counts.get(info.index, 0) + 1
 
-    def _later(self, info: NodeInfo, since: float) -> NodeInfo:
-        """Return a node as it will be; the node itself if none of its tasks is expected to end."""
-        if not any(self._ends(task, since) for task in info.tasks.values()):
+    def _future_node(self, info: NodeInfo, since: float) -> NodeInfo:
+        """Return a copy of a node without the tasks that are expected to end, or the node itself if
+        it has no such tasks."""
+        if not any(self._will_end(task, since) for task in info.tasks.values()):
             return info
-        return without(info, lambda task: self._ends(task, since))
+        return without(info, lambda task: self._will_end(task, since))
 
-    def _ends(self, task: Task, since: float) -> bool:
+    def _will_end(self, task: Task, since: float) -> bool:
+        """Return whether a task is expected to free its room. Tasks whose slots were queued after
+        ``since`` count as later work."""
         state = self._state
         if is_reservation(task):
             return False
@@ -172,7 +186,7 @@ def _competes(task: Task, shape: Shape) -> bool:
 
 
 def _shortage(info: NodeInfo, shape: Shape) -> float:
-    """Return about how much of a node must become free for a task."""
+    """Return the sum of the fractions of a node's resources that must become free for a task."""
     needs, offer = shape.needs, info.offer
     lacking = 0.0
     if needs.nano_cpus:

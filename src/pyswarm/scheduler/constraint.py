@@ -2,15 +2,15 @@
 
 Swarm's own forms are ``key == value`` and ``key != value``. A constraint is split at the first
 ``==`` or, without one, at the first ``!=``. Keys of the node itself (``node.id``, ``node.role``, …)
-and all values ignore case; the name of a label after ``node.labels.`` or ``engine.labels.`` does
-not. A missing label compares as the empty string, so it satisfies every ``!=``. An unknown key is
-accepted and matches no node, with either operator.
+and all values ignore case; the name of a label after ``node.labels.`` or ``engine.labels.`` is
+case-sensitive. A missing label compares as the empty string, so it satisfies every ``!=``. An
+unknown key is accepted and matches no node, with either operator.
 
-pyswarm adds ``in (a, b)``, with ``*`` as a wildcard, and ``exists``, each also after ``not``;
-``<``, ``<=``, ``>`` and ``>=`` for numbers and versions; ``or`` between whole comparisons; and the
-key ``services``, for the other services with tasks on the node. Such a constraint has a ``test`` or
-``others``. A constraint that Swarm accepts keeps Swarm's meaning: after ``==``, a ``*`` is a
-literal star.
+pyswarm adds further forms. ``in (a, b)`` accepts ``*`` as a wildcard, and both it and ``exists``
+can be negated with ``not``. The operators ``<``, ``<=``, ``>`` and ``>=`` compare numbers and
+versions. ``or`` joins whole comparisons. The key ``services`` stands for the other services with
+tasks on the node. A :class:`Constraint` in one of these forms has a ``test`` or ``others``. A
+constraint that Swarm accepts keeps Swarm's meaning: after ``==``, a ``*`` is a literal star.
 
 If Swarm rejects a constraint too, the error has Swarm's message. Its hint marks the position and
 gives the nearest valid form.
@@ -87,7 +87,7 @@ class Constraint:
     test: ValueTest | None = None
     others: tuple[Constraint, ...] = ()
     text: str = ""
-    """The whole constraint, if its form is not one of Swarm's."""
+    """The text of the whole constraint, if it uses a form that Swarm does not support."""
 
     @staticmethod
     def parse(text: str) -> Constraint:
@@ -101,12 +101,13 @@ class Constraint:
 
     @property
     def is_swarms(self) -> bool:
-        """Whether Docker Swarm knows this form, with the same meaning."""
+        """Whether Docker Swarm supports this form, with the same meaning."""
         return self.test is None and not self.others
 
     @property
     def advice(self) -> str:
-        """The form to use if a ``*``, which Swarm compares as a star, was meant as a pattern."""
+        """A suggestion for a value with a ``*``, which ``==`` and ``!=`` compare literally: the
+        form that treats it as a wildcard. It is empty for other constraints."""
         if not self.is_swarms or "*" not in self.value:
             return ""
         word = "in" if self.equal else "not in"
@@ -115,21 +116,21 @@ class Constraint:
     @property
     def names_nodes(self) -> bool:
         """Whether it refers to the id, host name or address of single nodes."""
-        return self.folded_key in NODE_KEYS or any(one.names_nodes for one in self.others)
+        return self.folded_key in NODE_KEYS or any(other.names_nodes for other in self.others)
 
     @property
     def names_neighbours(self) -> bool:
         """Whether it refers to services with tasks on the node."""
-        return self.folded_key == NEIGHBOURS or any(one.names_neighbours for one in self.others)
+        return self.folded_key == NEIGHBOURS or any(other.names_neighbours for other in self.others)
 
     def matches(self, node: Node, neighbours: Neighbours | None = None) -> bool:
         """Return whether ``node`` satisfies the constraint.
 
-        Without ``neighbours``, a constraint on them counts as satisfied.
+        Without ``neighbours``, a constraint on neighbours counts as satisfied.
         """
         if self._holds(node, neighbours):
             return True
-        return any(one.matches(node, neighbours) for one in self.others)
+        return any(other.matches(node, neighbours) for other in self.others)
 
     def _holds(self, node: Node, neighbours: Neighbours | None) -> bool:
         """Return whether ``node`` satisfies the constraint without its alternatives."""
@@ -194,7 +195,7 @@ class Constraint:
 
 # -- parsing
 
-_COMPARED = re.compile(
+_COMPARISON = re.compile(
     r"\s*+([a-z_][a-z0-9\-_.]+)\s*+"
     r"(?:(==|!=|<=|>=|<|>)|(?<=\s)(not\s+)?(in|exists)\b)\s*+(|.*\S)\s*+",
     re.IGNORECASE | re.DOTALL,
@@ -206,7 +207,7 @@ _OR = re.compile(r"\([^()]*\)|(?<!\s)(\s+or\s+)", re.IGNORECASE)
 
 _AND = re.compile(r"(?<!\s)\s+and\s+|(?<!\s)\s*&&\s*", re.IGNORECASE)
 _NO_OPERATOR = f"constraint expected one operator from {', '.join(OPERATORS)}"
-_MORE = re.compile(r"[<>|&(]|\b(in|or|and|not|exists?)\b", re.IGNORECASE)
+_EXTENDED_SYNTAX = re.compile(r"[<>|&(]|\b(in|or|and|not|exists?)\b", re.IGNORECASE)
 """Characters and words that suggest a form that Swarm does not know."""
 
 _ADVICE_CHARS_MAX = 500
@@ -216,7 +217,7 @@ _FORMS = "a constraint is KEY==VALUE, KEY!=VALUE, KEY in (A, B), KEY>=NUMBER or 
 
 
 class _MalformedError(Exception):
-    """A syntax error with its position. ``is_swarms``: the message is Swarm's, verbatim."""
+    """A syntax error with its position. ``is_swarms`` is True if Swarm gives the same message."""
 
     def __init__(self, message: str, at: int, is_swarms: bool = False) -> None:
         super().__init__(message)
@@ -229,19 +230,21 @@ class _MalformedError(Exception):
 def _parse(text: str) -> Constraint:
     try:
         return _read(text)
-    except _MalformedError as wrong:
-        message, at, advice = wrong.message, wrong.at, _FORMS
-        is_swarms = wrong.is_swarms
+    except _MalformedError as error:
+        message, at, advice = error.message, error.at, _FORMS
+        is_swarms = error.is_swarms
         is_long = len(text) > _ADVICE_CHARS_MAX
-        both = [] if is_long else [part.strip() for part in _AND.split(text)]
-        if len(both) > 1 and all(map(_is_right, both)):
+        conjuncts = [] if is_long else [part.strip() for part in _AND.split(text)]
+        if len(conjuncts) > 1 and all(map(_is_valid_constraint, conjuncts)):
             advice, is_swarms = (
-                f"pass each constraint separately: {', '.join(map(repr, both))}",
+                f"pass each constraint separately: {', '.join(map(repr, conjuncts))}",
                 False,
             )
-        elif not is_long and (form := nearest(text, _is_right)):
+        elif not is_long and (form := nearest(text, _is_valid_constraint)):
             advice = f"did you mean {form}"
-            is_swarms = is_swarms and (_MORE.search(text) is None or _read(form).is_swarms)
+            is_swarms = is_swarms and (
+                _EXTENDED_SYNTAX.search(text) is None or _read(form).is_swarms
+            )
         if not is_swarms:  # Docker's clients show only the message
             message += f", at character {at + 1} of {text!r}: {advice}"
         raise InvalidArgument(
@@ -251,7 +254,7 @@ def _parse(text: str) -> Constraint:
         ) from None
 
 
-def _is_right(text: str) -> bool:
+def _is_valid_constraint(text: str) -> bool:
     try:
         return _read(text).folded_key != ""
     except _MalformedError:
@@ -259,19 +262,22 @@ def _is_right(text: str) -> bool:
 
 
 def _read(text: str) -> Constraint:
-    """Parse a constraint; raises _MalformedError, which has no advice yet."""
-    between = [found.span() for found in _OR.finditer(text) if found[1]]
-    if not between:
+    """Parse a constraint. Raises ``_MalformedError``, to which :func:`_parse` adds advice."""
+    separators = [match.span() for match in _OR.finditer(text) if match[1]]
+    if not separators:
         return _read_one(text, 0)
-    starts, ends = [0, *(end for _, end in between)], [*(start for start, _ in between), len(text)]
+    starts, ends = (
+        [0, *(end for _, end in separators)],
+        [*(start for start, _ in separators), len(text)],
+    )
     parts = [text[start:end] for start, end in zip(starts, ends, strict=True)]
-    if not all(_COMPARED.fullmatch(part) for part in parts) and _is_swarms(text):
+    if not all(_COMPARISON.fullmatch(part) for part in parts) and _is_swarm_syntax(text):
         return _read_one(text, 0)  # "or" is a word of the value
-    found = [_read_one(part, start) for part, start in zip(parts, starts, strict=True)]
-    return attrs.evolve(found[0], others=tuple(found[1:]), text=text.strip())
+    alternatives = [_read_one(part, start) for part, start in zip(parts, starts, strict=True)]
+    return attrs.evolve(alternatives[0], others=tuple(alternatives[1:]), text=text.strip())
 
 
-def _is_swarms(text: str) -> bool:
+def _is_swarm_syntax(text: str) -> bool:
     try:
         _read_comparison(text, 0)
     except _MalformedError:
@@ -281,35 +287,35 @@ def _is_swarms(text: str) -> bool:
 
 def _read_one(part: str, start: int) -> Constraint:
     """Parse one comparison, which begins at ``start`` of the whole text."""
-    found = _COMPARED.fullmatch(part)
-    if found is None or found[2] in OPERATORS:
+    match = _COMPARISON.fullmatch(part)
+    if match is None or match[2] in OPERATORS:
         plain = _read_comparison(part, start)
         if plain.folded_key != NEIGHBOURS:
             return plain
         return attrs.evolve(plain, test=_one_of(plain, (plain.value,)), text=part.strip())
-    key, sign, negated, word, rest = found.groups()
-    at = start + found.start(5)
-    made = attrs.evolve(_resolve(key, not negated, rest), text=part.strip())
+    key, sign, negated, word, rest = match.groups()
+    at = start + match.start(5)
+    constraint = attrs.evolve(_resolve(key, not negated, rest), text=part.strip())
     is_number = parse_version(rest) is not None
-    if sign and not is_number and made.folded_key not in (NODE_LABELS, ENGINE_LABELS):
+    if sign and not is_number and constraint.folded_key not in (NODE_LABELS, ENGINE_LABELS):
         raise _MalformedError(_NO_OPERATOR, at, is_swarms=True)
-    if not made.folded_key:
-        raise _MalformedError(f"unknown key {key!r}", start + found.start(1))
+    if not constraint.folded_key:
+        raise _MalformedError(f"unknown key {key!r}", start + match.start(1))
     if sign and not is_number:
         raise _MalformedError(f"{rest!r} is neither a number nor a version", at)
-    if made.folded_key == NEIGHBOURS and (sign or word.lower() == "exists"):
+    if constraint.folded_key == NEIGHBOURS and (sign or word.lower() == "exists"):
         raise _MalformedError("services can be compared with ==, != and in", at)
     if sign:
-        return attrs.evolve(made, test=OrderTest(sign, rest))
+        return attrs.evolve(constraint, test=OrderTest(sign, rest))
     if word.lower() == "exists":
         if rest:
             raise _MalformedError(f"nothing can follow 'exists', not {rest!r}", at)
-        return attrs.evolve(made, test=EXISTS)
-    return attrs.evolve(made, test=_one_of(made, tuple(_listed(rest, at))))
+        return attrs.evolve(constraint, test=EXISTS)
+    return attrs.evolve(constraint, test=_one_of(constraint, tuple(_listed(rest, at))))
 
 
-def _one_of(made: Constraint, values: tuple[str, ...]) -> ValueTest:
-    return InNetworks(values) if made.folded_key == "node.ip" else OneOf(values)
+def _one_of(constraint: Constraint, values: tuple[str, ...]) -> ValueTest:
+    return InNetworks(values) if constraint.folded_key == "node.ip" else OneOf(values)
 
 
 def _listed(rest: str, at: int) -> Iterator[str]:
@@ -320,16 +326,18 @@ def _listed(rest: str, at: int) -> Iterator[str]:
     for item in rest[1:-1].split(","):
         value = item.strip()
         if not VALUE_PATTERN.fullmatch(value) or "(" in value or ")" in value:
-            bad = at + len(item) - len(item.lstrip()) + _first_bad(value, VALUE_PATTERN)
+            bad = (
+                at + len(item) - len(item.lstrip()) + _first_invalid_position(value, VALUE_PATTERN)
+            )
             raise _MalformedError(f"value '{value}' is invalid", bad)
         yield value
         at += len(item) + 1
 
 
-def _first_bad(text: str, pattern: re.Pattern[str]) -> int:
+def _first_invalid_position(text: str, pattern: re.Pattern[str]) -> int:
     """Return the position of the first character that ``pattern`` does not allow."""
-    found = pattern.match(text)
-    return found.end() if found else 0
+    match = pattern.match(text)
+    return match.end() if match else 0
 
 
 def _read_comparison(part: str, start: int) -> Constraint:
@@ -341,11 +349,11 @@ def _read_comparison(part: str, start: int) -> Constraint:
         left, right = part[:at], part[at + len(operator) :]
         key, value = left.strip(), right.strip()
         if not KEY_PATTERN.fullmatch(key):
-            bad = start + len(left) - len(left.lstrip()) + _first_bad(key, KEY_PATTERN)
+            bad = start + len(left) - len(left.lstrip()) + _first_invalid_position(key, KEY_PATTERN)
             raise _MalformedError(f"key '{key}' is invalid", bad, is_swarms=True)
         if not VALUE_PATTERN.fullmatch(value):
             begin = start + at + len(operator) + len(right) - len(right.lstrip())
-            bad = begin + _first_bad(value, VALUE_PATTERN)
+            bad = begin + _first_invalid_position(value, VALUE_PATTERN)
             raise _MalformedError(f"value '{value}' is invalid", bad, is_swarms=True)
         return _resolve(key, operator == "==", value)
     single = part.find("=")
@@ -364,9 +372,11 @@ def _resolve(key: str, equal: bool, value: str) -> Constraint:
 
 
 def parse_all(texts: Sequence[str]) -> tuple[Constraint, ...] | None:
-    """Parse all of ``strings``; None if one is malformed, which turns the filter off, as in Swarm.
+    """Parse several constraints. Returns None if any is malformed, which turns the constraint
+    filter off, as in Swarm.
 
-    New services with a malformed constraint are refused, so one can only come from elsewhere.
+    A new service with a malformed constraint is rejected, so this happens only with specs that did
+    not pass that validation.
     """
     try:
         return tuple(_parse(text) for text in texts)

@@ -1,10 +1,10 @@
 """Serves one service's turn in the queue: its tasks get nodes, or room is set aside for them.
 
-Tasks first return to the room that their slots have kept, unless a better node is free. Those that
-find no node reserve the room of stopping tasks and of victims
-(:mod:`~pyswarm.scheduler.preemption`), or else room that becomes free later
-(:mod:`~pyswarm.scheduler.backfill`). A gang is placed on trial, which is undone unless all its
-tasks fit.
+Tasks first return to the room that their slots have kept (see
+:mod:`~pyswarm.scheduler.reservations`), unless a better node is free. Tasks that find no node
+reserve the room of stopping tasks and of preempted tasks (:mod:`~pyswarm.scheduler.preemption`), or
+else room that becomes free later (:mod:`~pyswarm.scheduler.backfill`). A gang is placed
+tentatively, and the placement is undone unless all its tasks fit.
 """
 
 from __future__ import annotations
@@ -39,22 +39,24 @@ class Contention(GroupPlacement):
     ) -> None:
         super().__init__(strategy, filters)
         self._has_freed_room = False  # whether the queue must be served again from its start
-        self._has_stopped_tasks = False  # the same, but once its end is reached
+        self._has_stopped_tasks = False  # whether it must be served again once its end is reached
         self._has_rewritten = False  # whether a task may be in more than one decision
         self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
         self._first_jobs: dict[Hashable, str] = {}
         """By shape and priority, the id of the one waiting task of a job that has a reservation."""
         self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
-        """The shapes and priorities for which neither a node nor a reservation was found, with the
-        end of the log ``freed`` at that moment, and the time since when the task had waited."""
-        self._lowest_placed: int | None = None  # the lowest priority on any node, once needed
+        """The shapes and priorities for which neither a node nor a reservation was found. Each
+        value is the end position of the change log ``freed`` at that moment, and the time at which
+        the refused task began to wait."""
+        self._lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
 
     # Groups
 
     def _serve_group(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
     ) -> None:
-        """Serve the tasks of a group that come before the next turn in the queue, ``rival``."""
+        """Serve the tasks of a group that are ahead of ``rival``, the next group's turn in the
+        queue."""
         if group.policy.is_gang:
             self._serve_gang(group.service_id, decisions)
             return
@@ -71,6 +73,7 @@ class Contention(GroupPlacement):
     def _place_first(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
     ) -> None:
+        """Place the tasks of a group that are ahead of ``rival``, up to ``limit`` decisions."""
         is_simple = len(group.tasks) == 1 and not self._has_plugins and not group.policy.affinities
         if is_simple and self._place_one(group, decisions):
             return
@@ -110,8 +113,8 @@ class Contention(GroupPlacement):
         return keepers
 
     def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
-        """Return whether a slot keeps its room. It does not if it must move to another node. If no
-        node admits its new spec, it keeps the room for the rollback."""
+        """Return whether a slot keeps its room. The slot loses the room if it must move to another
+        node. If no node admits its new spec, it keeps the room for the rollback."""
 
         def is_allowed(info: NodeInfo) -> bool:
             return shape.class_fit(info) == FITS and shape.named(info)
@@ -124,20 +127,20 @@ class Contention(GroupPlacement):
     def _place_on_kept_nodes(
         self, group: TaskGroup, returning: Sequence[Task], decisions: list[Decision]
     ) -> None:
-        """Let tasks return although the reservations of others overlap their kept room."""
-        left = [task for task in returning if task.id in group.tasks and _fits_kept_room(task)]
-        if not left or not self.reservations.reserved or self._has_read_more():
+        """Place tasks in their kept room even if the reservations of other tasks overlap it."""
+        unplaced = [task for task in returning if task.id in group.tasks and _fits_kept_room(task)]
+        if not unplaced or not self.reservations.reserved or self._has_read_more():
             return
         for task in returning:
             info = self.by_id[self.reservations.kept[task.id].node_id]
             info, group.counts = without(info, is_reservation), self.counts_of(group.service_id)
-            if left and self.rejected_by(info, group) is None:
-                self._assign(left.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions)
+            if unplaced and self.rejected_by(info, group) is None:
+                self._assign(unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions)
         if not group.tasks:
             self.close(group)
 
     def _restore_kept(self, tasks: Iterable[Task], decisions: list[Decision]) -> None:
-        """Set aside the kept room of those ``tasks`` that still wait, as far as it is left."""
+        """Set the kept room aside again for each task that still waits, if it is still free."""
         for task in tasks:
             if task.id in self.tasks:
                 continue
@@ -154,7 +157,11 @@ class Contention(GroupPlacement):
     def _release(self, decisions: Iterable[Decision]) -> None:
         """Release the room that was set aside for the tasks that these decisions place."""
         reservations = self.reservations
-        placed = [one.new for one in decisions if one.placed and one.new.id in reservations.owners]
+        placed = [
+            decision.new
+            for decision in decisions
+            if decision.placed and decision.new.id in reservations.owners
+        ]
         for task in placed:
             room = reservations.kept.get(task.id)
             if room is not None and (self.pending or self.preassigned):
@@ -242,7 +249,7 @@ class Contention(GroupPlacement):
     ) -> bool:
         """Reserve room for the tasks of one service that have found no node. Return whether all of
         them need to wait only for tasks that are stopping."""
-        policy, found = groups[0].policy, dict[str, Task]()
+        policy, placeholders = groups[0].policy, dict[str, Task]()
         may_preempt, may_backfill = self._may_preempt(groups[0]), self._may_backfill(groups)
         if not (may_preempt or may_backfill or policy.is_gang or self.reservations.owners):
             return False
@@ -257,32 +264,35 @@ class Contention(GroupPlacement):
             search.search(waiting, (self.by_id[node_id] for node_id in own.values()))
             is_ready = len(search.reservations) == len(waiting)
             if (is_ready or not policy.is_gang) and not self._has_read_more():
-                found = search.reservations
+                placeholders = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
-                self._stop([task for one in search.victims for task in one.tasks], why, decisions)
-        if may_backfill and len(found) < len(waiting):
+                self._stop(
+                    [task for victim in search.victims for task in victim.tasks], why, decisions
+                )
+        if may_backfill and len(placeholders) < len(waiting):
             if not policy.is_gang and not is_job(waiting[0][1]):
-                found = self._backfill_each(waiting, own, found)
-                is_unfinished = len(found) == len(waiting)
-            elif not found:
-                found = self._backfill(waiting if policy.is_gang else waiting[:1], own)
+                placeholders = self._backfill_each(waiting, own, placeholders)
+                is_unfinished = len(placeholders) == len(waiting)
+            elif not placeholders:
+                placeholders = self._backfill(waiting if policy.is_gang else waiting[:1], own)
         for group in groups:
             group.counts = self.counts_of(group.service_id)
-        self._record_reservations(groups, found, decisions)
-        if waiting and not found and not own:
+        self._record_reservations(groups, placeholders, decisions)
+        if waiting and not placeholders and not own:
             self._note_refusal(*waiting[0])
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self.reservations.must_renew = True  # more tasks may follow in the next call
         return is_ready
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
-        """Remember that a task found no room, if equal tasks of other services find none."""
+        """Remember that a task found no room, if the same must be true for equal tasks of other
+        services."""
         is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
         if is_typical and self._is_plain(group) and not self._has_plugins:
             self._refused[group.shape, group.policy.priority] = self.freed.end, task.created_at
 
     def _is_refused(self, group: TaskGroup) -> bool:
-        """Leave a due group pending and return True if it needs what was just refused."""
+        """If an equal task has just found no room, leave a due group pending and return True."""
         freed_end, since = self._refused.get((group.shape, group.policy.priority), (-1, 0.0))
         if freed_end != self.freed.end or not self._is_plain(group):
             return False
@@ -309,7 +319,7 @@ class Contention(GroupPlacement):
         if self._lowest_placed is None:
             keepers = (task.service_id for task in self.reservations.owners.values())
             policies = map(self.policy, chain(self.services, keepers))
-            self._lowest_placed = min((one.priority for one in policies), default=priority)
+            self._lowest_placed = min((policy.priority for policy in policies), default=priority)
         return self._lowest_placed < priority
 
     def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
@@ -319,9 +329,9 @@ class Contention(GroupPlacement):
         return group.shape.dynamic and bool(may_end)
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
-        """Return the tasks that need more room than is set aside for them, with at most
-        ``new_max`` that had no reservation."""
-        reservations, found = self.reservations, []
+        """Return the tasks that need more room than is set aside for them, including at most
+        ``new_max`` tasks that had no reservation."""
+        reservations, needing = self.reservations, []
         for group, task in waiting:
             if reservations.is_in_force(task.id):
                 continue
@@ -332,19 +342,19 @@ class Contention(GroupPlacement):
             new_max -= task.id not in reservations.reserved
             if new_max < 0:
                 break
-            found.append((group, task))
-        return found
+            needing.append((group, task))
+        return needing
 
     def _taken_over_by(self, tasks: Iterable[Task]) -> dict[str, str]:
         """Return the ids of the predecessors and placeholders whose room goes to these tasks, each
         with the id of its node."""
-        found = {}
+        node_ids = {}
         for task in tasks:
             if (room := self.reservations.kept.get(task.id)) is not None:
-                found[room.task_id] = found[KEPT + task.id] = room.node_id
+                node_ids[room.task_id] = node_ids[KEPT + task.id] = room.node_id
             if (old := self._running_predecessor(task)) is not None:
-                found[old.id] = old.node_id
-        return {id: node_id for id, node_id in found.items() if node_id in self.by_id}
+                node_ids[old.id] = old.node_id
+        return {id: node_id for id, node_id in node_ids.items() if node_id in self.by_id}
 
     def _running_predecessor(self, task: Task) -> Task | None:
         """Return the task that a gang's update stops as soon as ``task`` is certain of its room."""
@@ -352,10 +362,10 @@ class Contention(GroupPlacement):
         return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
 
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
-        """Return reservations for all these tasks, or none.
+        """Return reservations for all these tasks, or no reservations at all.
 
-        Of the jobs' tasks with equal needs only the first one gets any, since the others can have
-        its room when it ends.
+        Among job tasks with equal needs, only the first gets a reservation, since the other tasks
+        can use its room when it ends.
         """
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.max_replicas or self.filters or task.node_id
@@ -374,42 +384,45 @@ class Contention(GroupPlacement):
         return search.reservations
 
     def _backfill_each(
-        self, waiting: Waiting, own: dict[str, str], found: dict[str, Task]
+        self, waiting: Waiting, own: dict[str, str], placeholders: dict[str, Task]
     ) -> dict[str, Task]:
-        """Return ``found`` with reservations for as many more tasks of a service as possible.
+        """Return ``placeholders`` extended by reservations for as many more tasks of a service as
+        possible.
 
-        Each needs its own, because a service's task never hands its room on to the next.
+        Each task needs a separate reservation, because a service's task does not end and so never
+        frees its room for the next task.
         """
-        left = (
+        remaining = (
             (group, task)
             for group, task in waiting
-            if task.id not in found and self._running_predecessor(task) is None
+            if task.id not in placeholders and self._running_predecessor(task) is None
         )
-        more = found
-        for since, equally_old in groupby(left, lambda one: one[1].created_at):
+        extended = placeholders
+        for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
             group = tasks[0][0]
             search = Backfill(self, group.policy.priority, since, group.service_id, own)
-            search.search(tasks, more.values())
-            more = more | search.reservations
+            search.search(tasks, extended.values())
+            extended = extended | search.reservations
             # Equal tasks that wait only for jobs never look for a better node.
             group.keeps_reservations = (
-                not (found or own or search.awaits_services or group.max_replicas)
+                not (placeholders or own or search.awaits_services or group.max_replicas)
                 and group.oldest == len(group.tasks)
                 and all(task.created_at == since for task in group.tasks.values())
             )
             if len(search.reservations) < len(tasks):
                 break
-        return found if self._has_read_more() else more
+        return placeholders if self._has_read_more() else extended
 
     def _record_reservations(
-        self, groups: Sequence[TaskGroup], found: dict[str, Task], decisions: list[Decision]
+        self, groups: Sequence[TaskGroup], placeholders: dict[str, Task], decisions: list[Decision]
     ) -> None:
-        """Give the tasks of ``groups`` the reservations in ``found``, and cancel their others."""
+        """Give the tasks of ``groups`` the reservations in ``placeholders``, and cancel the
+        reservations that were not renewed."""
         reservations = self.reservations
-        for group in groups if found or reservations.reserved else ():
+        for group in groups if placeholders or reservations.reserved else ():
             for task in list(group.tasks.values()):
-                placeholder = found.get(task.id)
+                placeholder = placeholders.get(task.id)
                 node_id = "" if placeholder is None else placeholder.node_id
                 if placeholder is not None:
                     reservations.reserve(placeholder)
@@ -436,7 +449,7 @@ class Contention(GroupPlacement):
     # Decisions
 
     def _rewrite(self, task: Task, decisions: list[Decision], **changes: object) -> None:
-        """Change a task that goes on waiting."""
+        """Change fields of a task that keeps waiting, and record that as a decision."""
         group = self.waiting.get(task.id)
         old = self.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
         new = replace(old, **changes)
@@ -448,27 +461,28 @@ class Contention(GroupPlacement):
         self._has_rewritten = True
         decisions.append(Decision(old, new))
 
-    def _stop(self, tasks: Iterable[Task], why: str, decisions: list[Decision]) -> None:
+    def _stop(self, tasks: Iterable[Task], reason: str, decisions: list[Decision]) -> None:
         """Evict running tasks, and take away kept room."""
         for task in tasks if self.may_evict else ():
             keeper = self.reservations.keeper_of(task)
             if keeper is not None and keeper.state > TaskState.RUNNING:
-                self._evict_task(keeper, keeper.err or why, decisions)
+                self._evict_task(keeper, keeper.err or reason, decisions)
             elif keeper is not None:
                 self._rewrite(keeper, decisions, kept_room=None)
             is_running = task.desired_state <= TaskState.COMPLETE and not is_placeholder(task)
             if is_running and self.can_evict(task):
-                self._evict_task(task, why, decisions)
+                self._evict_task(task, reason, decisions)
             self._has_stopped_tasks = True
             self._has_freed_room |= is_placeholder(task)
 
-    def _evict_task(self, task: Task, why: str, decisions: list[Decision]) -> None:
-        new = replace(task, desired_state=TaskState.SHUTDOWN, err=why)
+    def _evict_task(self, task: Task, reason: str, decisions: list[Decision]) -> None:
+        new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)
         self.upsert_task(new)
         decisions.append(Decision(task, new))
 
 
 def _shape_of(room: KeptRoom) -> Shape:
+    """Return the shape of a task that needs exactly this room."""
     reserved = room.reservations
     ports = tuple((port.protocol.value, port.published_port) for port in room.ports)
     return Shape(
@@ -489,15 +503,15 @@ def _has_same_size(kept: KeptRoom, other: KeptRoom | None) -> bool:
 
 
 def _fits_kept_room(task: Task) -> bool:
-    """Return whether a task needs no more than its slot has kept."""
+    """Return whether a task needs no more than the room that its slot has kept."""
     if task.kept_room is None:
         return False
     kept, needs = _shape_of(task.kept_room).needs, task.spec.resources.reservations
-    amounts = {one.kind: one.amount for one in kept.generic}
+    amounts = {need.kind: need.amount for need in kept.generic}
     return (
         needs.nano_cpus <= kept.nano_cpus
         and needs.memory_bytes <= kept.memory_bytes
-        and all(one.amount <= amounts.get(one.kind, 0) for one in needs.generic)
+        and all(need.amount <= amounts.get(need.kind, 0) for need in needs.generic)
         and all(port in kept.ports for port in host_ports(task))
     )
 

@@ -1,9 +1,9 @@
-"""What the placed tasks ask of generic resources: the CPUs and memory that they need with each
-unit, and the nodes that their constraints require.
+"""Measures the demand of the placed tasks for generic resources, such as GPUs: the CPUs and memory
+that they need with each unit, and the nodes that their constraints require.
 
 The figures are rounded to their leading binary digits. They then change rarely, which lets the
 scheduler keep the scores that depend on them. They are derived from the placed tasks alone, so a
-plan, a swarm and its next leader all arrive at the same ones.
+plan, a swarm and its next leader all arrive at the same figures.
 """
 
 from __future__ import annotations
@@ -21,12 +21,14 @@ SIGNIFICANT_BITS = 3  # an average is off by at most an eighth
 PRESSURE_SCALE = 1 << 32  # pressures are integers, so that their sums are exact
 
 Typical = tuple[int, int, int]
-"""Thousandths of a generic resource, with the nano-CPUs and bytes that tasks need for as many."""
+"""An amount of a generic resource in thousandths of a unit, followed by the nano-CPUs and the bytes
+of memory that tasks need along with that amount."""
 
 Requirement = tuple[str, tuple[str, ...]]  # a kind of generic resource, and constraints
 
 
 def _rounded(number: int, bits: int) -> int:
+    """Round a number to its leading ``bits`` binary digits."""
     dropped = number.bit_length() - bits
     return number if dropped <= 0 else (number + (1 << dropped - 1)) >> dropped << dropped
 
@@ -38,9 +40,11 @@ class Demand:
 
     def __init__(self, nodes: Mapping[str, NodeInfo] | None = None) -> None:
         self.typical: dict[str, Typical] = {}
-        """The typical need for each kind. Its amount is about one task's, and at least one unit."""
+        """The typical need for each kind. Its amount is roughly that of an average task, and at
+        least one unit."""
         self.key: tuple[tuple[str, Typical], ...] = ()
         """The same as ``typical``, as a key for caches."""
+        # By kind: the number of tasks, and their total thousandths, nano-CPUs and bytes.
         self._totals: dict[str, tuple[int, int, int, int]] = {}
         self._nodes = {} if nodes is None else nodes
         self._required: Counter[Requirement] = Counter()  # the thousandths that tasks hold
@@ -68,15 +72,16 @@ class Demand:
         return self._scarce
 
     def _supply_of(self, kind: str, constraints: tuple[str, ...]) -> Counter[int]:
+        """Return the number of units of a kind in each node class that meets the constraints."""
         if (supply := self._supply.get((kind, constraints))) is None:
             supply = self._supply[kind, constraints] = Counter()
             parsed = parse_all(constraints) or ()
-            tests = [one for one in parsed if not (one.names_nodes or one.names_neighbours)]
+            tests = [c for c in parsed if not (c.names_nodes or c.names_neighbours)]
             matches: dict[int, bool] = {}
             for info in self._nodes.values():
                 if kind in info.units:
                     if info.class_id not in matches:
-                        matches[info.class_id] = all(one.matches(info.node) for one in tests)
+                        matches[info.class_id] = all(test.matches(info.node) for test in tests)
                     if matches[info.class_id]:
                         supply[info.class_id] += info.units[kind].total
         return supply

@@ -15,8 +15,9 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Needs
 
 LOG_FACTOR = 16
-"""The log of first nodes is this much longer than others. Most entries concern nodes that have
-changed again since, so reading a long log is still much cheaper than scoring all nodes again."""
+"""The change log of first nodes may be this many times longer than the other change logs. Most
+entries concern nodes that have changed again since, so reading a long log is still much cheaper
+than scoring all nodes again."""
 
 
 def _equivalence_key(info: NodeInfo) -> Hashable:
@@ -24,7 +25,7 @@ def _equivalence_key(info: NodeInfo) -> Hashable:
     return (
         (info.class_id, info.ready, offer.nano_cpus, offer.memory_bytes),
         (info.active_tasks, info.nano_cpus, info.memory_bytes),
-        *[(kind, one.total, one.whole, one.remainders) for kind, one in info.units.items()],
+        *[(kind, units.total, units.whole, units.remainders) for kind, units in info.units.items()],
     )
 
 
@@ -42,7 +43,8 @@ class EquivalentNodes:
         self._position = -1
 
     def candidates(self, needs: Needs) -> Mapping[int, NodeInfo]:
-        """Return the first nodes by index, without those that have none left of a needed kind."""
+        """Return the first nodes by index. If the task needs generic resources, nodes that have
+        nothing left of the first kind are omitted."""
         return self._with_free.get(needs.generic[0].kind, {}) if needs.generic else self.first
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> None:

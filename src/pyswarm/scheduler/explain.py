@@ -1,8 +1,9 @@
 """Explanations: what each node lacks for a pending task, or how the nodes rank for a placed one.
 
-An explanation is computed on request, from every node. The main message is Swarm's; the rejections
-are an addition. Each node is listed under the first filter that rejects it, so the lists agree with
-the numbers in the message. :attr:`Rejected.also` has the later filters that it fails.
+An explanation is computed on request, from every node. The main message is the same as in Docker
+Swarm; the list of rejected nodes is an addition. Each node is listed under the first filter that
+rejects it, so the lists agree with the numbers in the message. :attr:`Rejected.also` has the later
+filters that it fails.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Candidate:
     """A node that can take the task, with the numbers it is ranked by, in that order.
 
     ``branches`` has the label value of each placement preference, with the number of the service's
-    tasks there. ``failures`` is 0 if there are fewer than five recent ones. The explained task
+    tasks there. ``failures`` is 0 if there are fewer than five recent failures. The explained task
     itself is not counted. Ties go to the node that was known first. ``place`` is the node's rank,
     from 1.
     """
@@ -92,7 +93,7 @@ class Explanation(Serializable):
     ranking: tuple[Candidate, ...]
     """The nodes that can take it, best first."""
     note: str = ""
-    """Why a placed task does not run yet, and why earlier ones failed on that node."""
+    """Why a placed task does not run yet, and why earlier tasks failed on that node."""
     lacks: str = ""
     """What is unavailable to the task on that node."""
     errors: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
@@ -102,21 +103,23 @@ class Explanation(Serializable):
     behind: tuple[str, ...] = attrs.field(default=(), metadata=since(4))
     """The services that have reserved or kept room which this waiting task could otherwise take."""
     reservation: str = attrs.field(default="", metadata=since(4))
-    """Where room is set aside for a waiting task, and for which services' tasks it waits there."""
+    """Where room is set aside for a waiting task, and which services have tasks there that must end
+    first."""
 
     def _repr_html_(self) -> str:
         rows: list[tuple[object, ...]] = [
-            (one.node, "takes it" if one.chosen else f"rank {one.place}") for one in self.ranking
+            (candidate.node, "takes it" if candidate.chosen else f"rank {candidate.place}")
+            for candidate in self.ranking
         ]
         for name, rejected in self.rejections.items():
-            rows += [(one.node, f"{name}: {one.missing}") for one in rejected]
+            rows += [(rejection.node, f"{name}: {rejection.missing}") for rejection in rejected]
         rows += [(self.node, self.lacks)] if self.lacks else []
         return table(("node", "why"), rows, self.reason or f"placed on {self.node}")
 
     def __str__(self) -> str:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
         notes = (show_behind(self.behind), self.reservation, self.note, self.lacks)
-        lines += [one for one in (*notes, *self.errors[:SHOWN_MAX]) if one]
+        lines += [note for note in (*notes, *self.errors[:SHOWN_MAX]) if note]
         lines += [f"  | {line}" for line in self.last_lines]
         lines += [str(candidate) for candidate in self.ranking]
         return printable_lines([*lines, *show_rejections(self.rejections)])
@@ -128,7 +131,10 @@ class Explanations(tuple[Explanation, ...]):
     __slots__ = ()
 
     def __str__(self) -> str:
-        return "\n".join(f"{one.task_id}: {one}" for one in self) or "no task is wanted"
+        return (
+            "\n".join(f"{explanation.task_id}: {explanation}" for explanation in self)
+            or "no task is wanted"
+        )
 
 
 def show_behind(services: Sequence[str]) -> str:
@@ -152,20 +158,20 @@ def show_rejections(rejections: Mapping[str, tuple[Rejected, ...]]) -> list[str]
 
 
 def together(rejected: Iterable[Rejected]) -> list[str]:
-    """Describe what nodes lack, in one line for all that lack the same: ``needs 2 GiB of memory,
-    each of 3 nodes has 1 GiB free of 1 GiB (node-1, node-2, node-3)``."""
-    found: dict[str, list[str]] = {}
-    for one in rejected:
-        name = rf"(?<!\S){re.escape(one.node)}(?!\S)"
-        found.setdefault(re.sub(name, "\0", one.missing), []).append(one.node)
+    """Describe what nodes lack, in one line for all nodes with the same shortage: ``needs 2 GiB of
+    memory, each of 3 nodes has 1 GiB free of 1 GiB (node-1, node-2, node-3)``."""
+    nodes_by_text: dict[str, list[str]] = {}
+    for rejection in rejected:
+        name = rf"(?<!\S){re.escape(rejection.node)}(?!\S)"
+        nodes_by_text.setdefault(re.sub(name, "\0", rejection.missing), []).append(rejection.node)
     lines = []
-    for text, nodes in found.items():
-        who, names = nodes[0], ""
+    for text, nodes in nodes_by_text.items():
+        subject, names = nodes[0], ""
         if len(nodes) > 1:
-            who = f"each of {len(nodes)} nodes"
+            subject = f"each of {len(nodes)} nodes"
             more = ", …" if len(nodes) > SHOWN_MAX else ""
             names = f" ({', '.join(nodes[:SHOWN_MAX])}{more})"
-        lines.append(text.replace("\0 has ''", "\0 has none").replace("\0", who) + names)
+        lines.append(text.replace("\0 has ''", "\0 has none").replace("\0", subject) + names)
     return lines
 
 
@@ -227,18 +233,21 @@ def _services(tasks: Iterable[Task]) -> tuple[str, ...]:
 
 def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rejected, ...]]:
     """Return the nodes that cannot take a task of ``group``, by the first rejecting filter."""
-    found: dict[str, list[Rejected]] = {}
-    own = scheduler.without_own_room(group)
+    by_filter: dict[str, list[Rejected]] = {}
+    without_own_room = scheduler.without_own_room(group)
     for info in scheduler.by_id.values():
-        rejected = rejection_of(scheduler, group, own.get(info.index, info))
+        rejected = rejection_of(scheduler, group, without_own_room.get(info.index, info))
         if rejected is not None:
-            found.setdefault(rejected[0], []).append(rejected[1])
+            by_filter.setdefault(rejected[0], []).append(rejected[1])
     filters = (*FILTERS, *scheduler.guarded_filters)
-    return {f.name: tuple(found[f.name]) for f in filters if f.name in found}
+    return {f.name: tuple(by_filter[f.name]) for f in filters if f.name in by_filter}
 
 
 class GroupView:
-    """What the explanations of a group's tasks share: the rejected nodes, and those that fit."""
+    """The data that the explanations of a group's tasks share: the rejected and the fitting nodes.
+
+    A parameter named ``own`` is the node of the explained task, or None. That task is not counted,
+    so that the nodes are ranked as they were for its placement."""
 
     def __init__(self, scheduler: Scheduler, group: TaskGroup) -> None:
         self.scheduler = scheduler
@@ -268,15 +277,15 @@ class GroupView:
         return sorted((self.rank(info, None, everything), info.index) for info in self.fitting)
 
     def levels(self, own: NodeInfo | None) -> dict[tuple[str, ...], int]:
-        """Return the service's tasks in each branch, without one task on ``own``."""
-        found: dict[tuple[str, ...], int] = {}
+        """Return the number of the service's tasks in each branch, less one task on ``own``."""
+        counts: dict[tuple[str, ...], int] = {}
         if not self.group.levels:
-            return found
+            return counts
         for index, count in self.group.counts.items():
             info = self.scheduler.nodes[index]
             for path in paths_of(self.group, info) if info is not None else ():
-                found[path] = found.get(path, 0) + count - (info is own)
-        return found
+                counts[path] = counts.get(path, 0) + count - (info is own)
+        return counts
 
     def candidate(
         self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[tuple[str, ...], int]
@@ -322,7 +331,8 @@ class GroupView:
         if vacated is not None and self.group.levels:  # one task less in a branch changes all ranks
             order = sorted((self.rank(i, vacated, levels), i.index) for i in self.fitting)
         best, place = [index for _, index in order[: RANKED + 1]], 0
-        if own is not None:  # without the task, only its rank changes; or it was not listed
+        # The rank of this node changes without the task, and it may not have been listed.
+        if own is not None:
             place = bisect_left(order, (self.rank(own, vacated, levels), own.index))
             best = [index for index in best if index != own.index]
             best.insert(place, own.index)
@@ -338,7 +348,7 @@ class GroupView:
 
 
 class Explainer:
-    """Explains tasks, and caches what those of one service share."""
+    """Explains tasks, and caches the data that the tasks of one service share."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         scheduler.reservations.update_nodes()
@@ -358,12 +368,12 @@ class Explainer:
         info = scheduler.by_id.get(task.node_id)
         name = info.name if info is not None else task.node_id
         if task.state is TaskState.PENDING:
-            found = Explanation(
+            explanation = Explanation(
                 task.id, "", task.err, {}, (), reservation=describe_reservation(scheduler, task)
             )
             if not task.node_id:
                 return attrs.evolve(
-                    found,
+                    explanation,
                     rejections=view.rejections,
                     ranking=view.ranking(None, False),
                     errors=view.errors,
@@ -374,12 +384,12 @@ class Explainer:
             rejected = rejection_of(scheduler, group, info) if info is not None else None
             rejections = {rejected[0]: (rejected[1],)} if rejected is not None else {}
             behind = waits_behind(scheduler, group, task.node_id)
-            return attrs.evolve(found, rejections=rejections, behind=behind)
+            return attrs.evolve(explanation, rejections=rejections, behind=behind)
         own = info if task.id in scheduler.tasks else None
         counted = own is not None and task.desired_state <= TaskState.COMPLETE
         return Explanation(task.id, name, "", {}, view.ranking(own, counted), errors=view.errors)
 
 
 def explain(scheduler: Scheduler, task: Task) -> Explanation:
-    """Explain one task. For several of one service, :class:`Explainer` is faster."""
+    """Explain one task. For several tasks of one service, :class:`Explainer` is faster."""
     return Explainer(scheduler).explain(task)

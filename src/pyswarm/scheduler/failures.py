@@ -2,8 +2,8 @@
 
 A failure is a task that has a slot and ended FAILED or REJECTED. It counts for five minutes, only
 for its service and spec version, so an update starts without failures. From five failures on, the
-node ranks behind every node with fewer. Tasks that were created for a node (global services) do not
-count.
+node ranks behind every node with fewer failures. Tasks that were created for a node (global
+services) do not count.
 
 All of this is derived from the tasks. A failed task shows its state and its time. Since a slot
 keeps fewer tasks than may fail in five minutes, each successor also records the failures before it
@@ -42,21 +42,22 @@ def is_failure(task: Task) -> bool:
 def failures_to_record(
     slot_tasks: Iterable[Task], spec_version: int, now: float
 ) -> tuple[Failure, ...]:
-    """Return the failures that a new task of a slot must record: those that count at ``now``,
-    oldest first.
+    """Return the failures that a new task of a slot must record, which are all that still count at
+    ``now``, oldest first.
 
-    The newest five of each node suffice to tell whether it is penalised, and for how long.
+    The newest five failures of each node suffice to determine whether it is penalised, and for how
+    long.
     """
-    found: dict[str, dict[str, Failure]] = {}  # by node and task
+    by_node: dict[str, dict[str, Failure]] = {}  # by node and task
     for task in slot_tasks:
         if task.spec_version != spec_version:
             continue
         for failure in _recorded_by(task):
             if failure.at + FAILURE_SECONDS > now:
-                found.setdefault(failure.node_id, {})[failure.task_id] = failure
+                by_node.setdefault(failure.node_id, {})[failure.task_id] = failure
     newest = [
         failure
-        for failures in found.values()
+        for failures in by_node.values()
         for failure in sorted(failures.values(), key=_age)[-FAILURES_PENALISED:]
     ]
     return tuple(sorted(newest, key=_age))
@@ -84,9 +85,9 @@ class Failures:
         self.penalties: dict[Version, dict[str, int]] = {}
 
     def record(self, task: Task) -> None:
-        """Count a task's own failure, and those that it records."""
+        """Count a task's own failure, and the failures of its predecessors that it records."""
         version = (task.service_id, task.spec_version)
-        events = tuple([(version, one.node_id, one.task_id, one.at) for one in _recorded_by(task)])
+        events = tuple([(version, f.node_id, f.task_id, f.at) for f in _recorded_by(task)])
         self.add(task.id, events)
 
     def add(self, task_id: str, events: tuple[Event, ...]) -> None:

@@ -1,8 +1,9 @@
 """The filters that decide whether a node can take a task, in Swarm's order and with its messages.
 
 A node is rejected by the first filter it fails, and counted only there. Most built-in filters
-depend only on a task's shape, so the scheduler skips those that the shape does not concern and
-caches the results. Custom filters come last; see :mod:`~pyswarm.scheduler.plugins`.
+depend only on a task's needs (its :mod:`~pyswarm.scheduler.shape`), so the scheduler skips the
+filters that are irrelevant to a shape and caches the results. Custom filters come last; see
+:mod:`~pyswarm.scheduler.plugins`.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ class Filter(Protocol):
     """Decides whether a node can take a task.
 
     ``check`` must depend only on its arguments. Pending tasks are tried again only after a change
-    of a node or of the tasks on it. If it reads other data, call ``cluster.reschedule()`` when that
-    changes. A plain function with the arguments of ``check`` is accepted as a filter too.
+    of a node or of the tasks on it. If ``check`` reads other data, call ``cluster.reschedule()``
+    when that data changes. A plain function with the arguments of ``check`` is accepted as a filter
+    too.
     """
 
     @property
@@ -190,8 +192,8 @@ class ConstraintFilter(ShapeFilter):
         for constraint in (*group.shape.node_constraints, *group.shape.constraints):
             if not constraint.matches(node.node):
                 actual = constraint.actual(node.node)
-                has = "no such property" if actual is None else f"{actual!r}"
-                failed.append(f"needs {constraint}, {node.name} has {has}{constraint.advice}")
+                shown = "no such property" if actual is None else f"{actual!r}"
+                failed.append(f"needs {constraint}, {node.name} has {shown}{constraint.advice}")
         return "; ".join([*failed, *self._neighbours(node, group)])
 
     @staticmethod
@@ -221,8 +223,8 @@ class PlatformFilter(ShapeFilter):
         wanted = " or ".join(
             f"{p.os or '*'}/{p.architecture or '*'}" for p in group.shape.needs.platforms
         )
-        has = node.node.description.platform if node.node.description else None
-        shown = f"{has.os}/{has.architecture}" if has else "of unknown platform"
+        platform = node.node.description.platform if node.node.description else None
+        shown = f"{platform.os}/{platform.architecture}" if platform else "of unknown platform"
         return f"needs {wanted}, {node.name} is {shown}"
 
 
@@ -316,7 +318,8 @@ def as_filter(plugin: Filter | FilterFunction) -> Filter:
 
 
 def check_interface(plugin: object, what: str, methods: tuple[str, ...]) -> None:
-    """Check an object when it is passed in, rather than in the first turn that uses it."""
+    """Raise ``InvalidArgument`` unless a plug-in has a name and these synchronous methods. This
+    reports a mistake when the plug-in is passed in, rather than when it is first used."""
     is_class = isinstance(plugin, type)
     lacks = [name for name in methods if not callable(getattr(plugin, name, None))]
     if not isinstance(getattr(plugin, "name", None), str):

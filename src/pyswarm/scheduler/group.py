@@ -1,7 +1,8 @@
 """Groups of tasks that are placed together: pending tasks of one service and spec version.
 
-Filters and strategies get the group instead of a task, because its tasks usually do not differ for
-them. Where they do, as for sticky slots or a plug-in that reads the slot, each task is a group.
+Filters and strategies get the group instead of a task, because they usually treat all its tasks
+alike. Where the tasks must be treated differently, as with sticky slots or a plug-in that reads the
+slot, each task forms its own group.
 
 This module also defines the order of the queue (:data:`Turn`), which contains nothing random.
 """
@@ -52,8 +53,9 @@ def queued_at(task: Task) -> float:
 def queue_time(task: Task) -> float:
     """Return the time by which a waiting task is queued.
 
-    A slot that has lost its room keeps its seniority. One that has kept its room needs none, and
-    asks for any other room like new work.
+    A slot that has lost its room keeps its original time, and with it its place in the queue. A
+    slot that has kept its room does not need that advantage, so it competes for any other room like
+    new work.
     """
     return task.queued_at if task.queued_at and task.kept_room is None else task.created_at
 
@@ -112,7 +114,7 @@ class TaskGroup:
         self.keeps_reservations: bool = False
         """Whether each reservation of the tasks stays as it is until its own node changes."""
         self.text: str | None = None
-        """The last reason given for pending tasks; None if there was none."""
+        """The last reason that was written to the pending tasks, or None if it must be written."""
 
     @property
     def service_id(self) -> str:
@@ -165,7 +167,8 @@ class TaskGroup:
                 self.oldest = ages.count(self.age)
 
     def in_order(self) -> dict[str, Task]:
-        """Return the tasks in the order in which they are placed, if not all can be."""
+        """Return the tasks in the order in which they are placed, which matters if not all of them
+        fit."""
         if not self.sorted:
             ordered = sorted(self.tasks.values(), key=_placement_order)
             self.tasks = {task.id: task for task in ordered}

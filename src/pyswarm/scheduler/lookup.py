@@ -1,6 +1,6 @@
-"""Finds the labels, nodes and services that a question about a plan names.
+"""Looks up the labels, nodes and services that are named in a query on a plan.
 
-A name that matches nothing is an error, because a mistyped one would let an assertion pass.
+A name that matches nothing is an error, because a mistyped name would let an assertion pass.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ PROPERTIES: dict[str, Callable[[Node], str]] = {
 
 
 def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
-    """Return the error for a ``name`` that is not among the ``known`` ones, with the nearest."""
+    """Return the error for a ``name`` that is not in ``known``, suggesting the most similar
+    name."""
     names = sorted(dict.fromkeys(known))
-    folded = {one.lower(): one for one in names}
-    nearest = [folded[one] for one in get_close_matches(name.lower(), folded, n=1)]
-    nearest += [one for one in names if one.endswith((f"_{name}", f".{name}"))]
+    folded = {other.lower(): other for other in names}
+    nearest = [folded[other] for other in get_close_matches(name.lower(), folded, n=1)]
+    nearest += [other for other in names if other.endswith((f"_{name}", f".{name}"))]
     if nearest:
         problem += f". Did you mean {nearest[0]!r}?"
     listed = ", ".join(names[:NAMES_SHOWN_MAX]) + (", …" if len(names) > NAMES_SHOWN_MAX else "")
@@ -43,12 +44,17 @@ def label_values(nodes: Collection[Node], label: str) -> dict[str, str]:
     :data:`PROPERTIES`. Raises ``NotFound`` if no node has it.
     """
     labels = {node.id: _labels_of(node) for node in nodes}
-    if any(label in own for own in labels.values()):
-        return {id: own.get(label, "") for id, own in labels.items()}
+    if any(label in node_labels for node_labels in labels.values()):
+        return {id: node_labels.get(label, "") for id, node_labels in labels.items()}
     if label in PROPERTIES:
         return {node.id: PROPERTIES[label](node) for node in nodes}
-    is_long = label.startswith("node.")
-    known = (key for own in labels.values() for key in own if key.startswith("node.") == is_long)
+    has_prefix = label.startswith("node.")
+    known = (
+        key
+        for node_labels in labels.values()
+        for key in node_labels
+        if key.startswith("node.") == has_prefix
+    )
     raise not_found(f"no node has the label {label!r}", label, known)
 
 

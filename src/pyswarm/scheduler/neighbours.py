@@ -1,11 +1,11 @@
 """Constraints on neighbours: the other services with tasks on a node.
 
-``services == cache`` holds on a node with an active task of ``cache``. ``services != db`` holds on
-a node without any task of ``db``; a task that is being shut down still counts. Such a constraint
-binds both sides: a task of ``db`` is not placed beside a service that excludes ``db``. Tasks of the
-same service do not count.
+``services == cache`` is satisfied on a node with an active task of ``cache``. ``services != db`` is
+satisfied on a node without any task of ``db``; a task that is being shut down still counts. Such a
+constraint applies in both directions: a task of ``db`` is not placed beside a service that excludes
+``db``. Tasks of the same service do not count.
 
-Neighbours are checked only when a task is placed: if one leaves later, the others stay.
+Neighbours are checked only when a task is placed: if a neighbour leaves later, the task stays.
 
 In a stack, ``cache`` also means the stack's own service of that name (``STACK_cache``).
 """
@@ -27,7 +27,7 @@ from pyswarm.scheduler.values import PARSED_MAX
 @string_cache(PARSED_MAX)
 def on_neighbours(constraints: tuple[str, ...]) -> tuple[Constraint, ...]:
     """Return the ``constraints`` that refer to neighbours."""
-    return tuple(one for one in parse_all(constraints) or () if one.names_neighbours)
+    return tuple(parsed for parsed in parse_all(constraints) or () if parsed.names_neighbours)
 
 
 @attrs.frozen
@@ -63,7 +63,8 @@ class ConstrainedService:
     def sees(
         self, tasks: Iterable[Task], newcomer: ConstrainedService | None = None
     ) -> NeighbourNames:
-        """Return the other services among ``tasks``, as if ``newcomer`` had a task there too."""
+        """Return the names of the other services among ``tasks``, as if ``newcomer`` had a task
+        there too."""
         active: dict[str, None] = {}
         present: dict[str, None] = {}
         for task in tasks:
@@ -80,32 +81,32 @@ class ConstrainedService:
         """Return the constraints on neighbours that ``node`` with these tasks does not meet."""
         wanted = on_neighbours(self.constraints)
         seen = self.sees(tasks) if wanted else None
-        return [one for one in wanted if not one.matches(node, seen)]
+        return [constraint for constraint in wanted if not constraint.matches(node, seen)]
 
     def avoided_by(self, node: Node, tasks: Iterable[Task]) -> ConstrainedService | None:
-        """Return a service with a task on ``node`` whose constraints exclude this one."""
+        """Return a service with a task on ``node`` whose constraints exclude this service."""
         listed = list(tasks)
-        # A stopping task may break a constraint already. That is no reason to admit another one,
-        # which would be preempted in turn if the constraint is that of a reservation.
+        # A stopping task may break a constraint already. That is no reason to admit another such
+        # task: if the constraint belongs to a reservation, the new task would be preempted in turn.
         staying = [task for task in listed if task.desired_state <= TaskState.COMPLETE]
-        asked: dict[ConstrainedService, None] = {}
+        checked: dict[ConstrainedService, None] = {}
         for task in listed:
             if task.service_id == self.service_id or not on_neighbours(
                 task.spec.placement.constraints
             ):
                 continue
             other = ConstrainedService.of(task)
-            if other in asked:
+            if other in checked:
                 continue
-            asked[other] = None
+            checked[other] = None
             before, after = other.sees(staying), other.sees(staying, self)
-            for one in on_neighbours(other.constraints):
-                if one.matches(node, before) and not one.matches(node, after):
+            for constraint in on_neighbours(other.constraints):
+                if constraint.matches(node, before) and not constraint.matches(node, after):
                     return other
         return None
 
     def fits(self, node: Node, tasks: Iterable[Task]) -> bool:
-        """Return whether a task of this service may be placed beside these."""
+        """Return whether a task of this service may be placed beside ``tasks``."""
         listed = list(tasks)
         return not self.unmet(node, listed) and self.avoided_by(node, listed) is None
 
@@ -115,7 +116,9 @@ def may_mean(constraints: tuple[str, ...], name: str) -> bool:
     parts = name.split("_")
     names = ["_".join(parts[start:]) for start in range(len(parts))]
     return any(
-        one.folded_key == "services" and one.test is not None and any(map(one.test.holds, names))
-        for wanted in on_neighbours(constraints)
-        for one in (wanted, *wanted.others)
+        alternative.folded_key == "services"
+        and alternative.test is not None
+        and any(map(alternative.test.holds, names))
+        for constraint in on_neighbours(constraints)
+        for alternative in (constraint, *constraint.others)
     )

@@ -1,14 +1,14 @@
 """The scheduler's view of one node: the node, its tasks, and its free resources.
 
-All of it is derived from the node and its tasks: a :class:`NodeInfo` that was updated for a year
-equals one made from the store now (except ``index``, of which only the order matters). *Active*
-tasks are those that should run (desired state up to COMPLETE); spreading counts them. *All* tasks
-from ASSIGNED to RUNNING hold their reservations, generic resources and host ports, even while they
-shut down; they free them when they have ended or are deleted.
+All of it is derived from the node and its tasks: a :class:`NodeInfo` that was updated incrementally
+always equals a new instance that is built from the store (except ``index``, of which only the order
+matters). *Active* tasks have a desired state up to COMPLETE, and only they count for spreading.
+*All* tasks from ASSIGNED to RUNNING hold their reservations, generic resources and host ports, even
+while they shut down; they free them when they have ended or are deleted.
 
 A node's *class* consists of all properties that constraints and preferences can refer to, except
-id, host name and address. Constraints treat the nodes of a class alike, so each is checked once per
-class.
+id, host name and address. Constraints treat the nodes of a class alike, so each constraint is
+checked once per class.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class NodeInfo:
         self.address: IPAddress | None = parse_ip(node.addr) if node.addr else None
         offer = node.description.resources if node.description else NO_RESOURCES
         self.offer: Resources = offer
-        """The node's total resources; none until it has described itself."""
+        """The node's total resources; they are zero until the node has reported its description."""
         self.nano_cpus: int = offer.nano_cpus
         self.memory_bytes: int = offer.memory_bytes
         self.units: Mapping[str, Units] = units_of(offer) if offer.generic else NO_UNITS
@@ -152,7 +152,8 @@ class NodeInfo:
         return self.units[kind].free if kind in self.units else 0
 
     def free_shares(self, kind: str) -> tuple[float, ...]:
-        """Return what is free of each partly used unit of a generic resource, smallest first."""
+        """Return the free fraction of each partly used unit of a generic resource, smallest
+        first."""
         remainders = self.units[kind].remainders if kind in self.units else ()
         return tuple(thousandths / UNIT for thousandths in remainders)
 
@@ -167,7 +168,7 @@ class NodeInfo:
     def claim(self, needs: Sequence[GenericResource]) -> tuple[GenericResource, ...]:
         """Choose the units for a task with these needs, which the node must have."""
         units = self.units
-        return tuple([units[one.kind].claim(one) if one.kind in units else one for one in needs])
+        return tuple([units[n.kind].claim(n) if n.kind in units else n for n in needs])
 
     def add(self, task: Task) -> bool:
         """Add a task; returns whether it holds resources or host ports."""
@@ -177,7 +178,8 @@ class NodeInfo:
         return self._hold(task, 1)
 
     def remove(self, task: Task) -> bool:
-        """Remove a task, given as last added; returns whether it held resources or host ports."""
+        """Remove a task, in the version that was last added. Returns whether it held resources or
+        host ports."""
         del self.tasks[task.id]
         if task.desired_state <= TaskState.COMPLETE:
             self.active_tasks -= 1

@@ -34,8 +34,8 @@ class Picture:
 
 
 def default_label(infos: Collection[NodeInfo]) -> str:
-    """Return the node label that most tasks are spread over, or else the most common one that
-    forms groups; "" if there is none."""
+    """Return the node label that most tasks are spread over, or else the most common label that
+    divides the nodes into groups. Returns "" if there is no such label."""
     keys = Counter(key for info in infos for key in info.node.spec.labels)
     spreads = Counter(
         level.key
@@ -53,7 +53,8 @@ def default_label(infos: Collection[NodeInfo]) -> str:
 
 
 def draw(infos: Collection[NodeInfo], names: Mapping[str, str], label: str) -> str:
-    """Return the HTML for these nodes, whose ``names`` are by id; ungrouped without a label."""
+    """Return the HTML for these nodes, grouped by ``label`` unless it is empty. ``names`` maps node
+    ids to display names."""
     values = label_values([info.node for info in infos], label) if label else {}
     groups: dict[str, list[str]] = {}
     for info in list(infos)[:CARDS_MAX]:
@@ -77,8 +78,8 @@ def _card(info: NodeInfo, name: str) -> str:
     counts = Counter(task.service_name or task.service_id for task in tasks)
     lines = [
         f"<b>{escape(name)}</b>{note}",
-        _bar(sum(one.nano_cpus for one in reserved) / NANO, offer.nano_cpus / NANO, "CPUs"),
-        _bar(sum(one.memory_bytes for one in reserved) / 2**30, offer.memory_bytes / 2**30, "GiB"),
+        _bar(sum(r.nano_cpus for r in reserved) / NANO, offer.nano_cpus / NANO, "CPUs"),
+        _bar(sum(r.memory_bytes for r in reserved) / 2**30, offer.memory_bytes / 2**30, "GiB"),
         *(f"<div>{escape(service)} &times; {count}</div>" for service, count in counts.items()),
     ]
     opacity = 1 if info.ready else 0.5

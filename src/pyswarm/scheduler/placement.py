@@ -1,9 +1,10 @@
-"""Places the tasks of one group, each on the node that is best at its turn.
+"""Places the tasks of one group, each on the node that is best at that moment.
 
-Among the nodes that pass the filters, :mod:`~pyswarm.scheduler.pools` decides which is best, or
-with placement preferences :mod:`~pyswarm.scheduler.tree`. Usually the least loaded nodes have no
-tasks of the service yet, and the pool of the group's shape is used. If that would skip too many
-nodes with tasks of the service, the service gets a pool of its own.
+Among the nodes that pass the filters, :mod:`~pyswarm.scheduler.pools` decides which is best. For a
+service with placement preferences, :mod:`~pyswarm.scheduler.tree` decides. Usually the least loaded
+nodes have no tasks of the service yet, and the pool that all groups of the same shape share is
+used. If that would skip too many nodes with tasks of the service, the service gets a pool of its
+own.
 
 Affinities, and plug-ins whose answers cannot be cached, need a score for every node instead.
 """
@@ -42,7 +43,7 @@ from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejecti
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
 ANSWERS_MAX = 1 << 15  # cached answers about room on nodes; each has a copy of its node
-ANSWERS_OVERHEAD = 32  # what a cache counts for besides its answers
+ANSWERS_OVERHEAD = 32  # the fixed cost of each cache, measured in answers
 NO_LIMIT = 1 << 62
 ASSIGNED = TaskState.ASSIGNED
 copy: Callable[[Any], Any] = copier_of(Task)
@@ -79,14 +80,15 @@ class Decision(NamedTuple):
 
 
 class PendingShape:
-    """A shape for which no node was found: its verdicts, and the groups that wait with it."""
+    """A shape for which no node was found: its verdicts, and the waiting groups that have this
+    shape."""
 
     __slots__ = ("verdicts", "groups", "stale", "freed")
 
     def __init__(self, shape: Shape) -> None:
         self.verdicts: Verdicts = Verdicts(shape)
         self.stale: bool = True  # whether a reason may have to be written again
-        self.freed: int = 0  # the position in the log `freed`, for custom filters
+        self.freed: int = 0  # the position in the change log `freed`, for custom filters
         self.groups: dict[GroupKey, TaskGroup] = {}
 
 
@@ -101,7 +103,7 @@ class GroupPlacement(Rankings):
         self.filters: tuple[Filter, ...] = tuple(map(as_filter, filters))
         self._filter_reads, self._strategy_reads = Reads(), Reads()
         self.guarded_filters: tuple[Filter, ...] = tuple(
-            GuardedFilter(one, self._filter_reads) for one in self.filters
+            GuardedFilter(plugin, self._filter_reads) for plugin in self.filters
         )
         self.guarded_strategy: Strategy = self.strategy
         if type(self.strategy) not in (Spread, BinPack, LeastFragmentation):
@@ -121,7 +123,8 @@ class GroupPlacement(Rankings):
         self.version: int | None = None
 
     def group_of(self, task: Task) -> TaskGroup:
-        """Return the group that ``task`` belongs to; a new one if it has none."""
+        """Return the group that ``task`` belongs to; a task that is not waiting gets a new
+        group."""
         group = self.waiting.get(task.id)
         if group is None:
             group = self.new_group(self.key_of(task), task)
@@ -135,15 +138,15 @@ class GroupPlacement(Rankings):
             return FILTERS[verdict]
         if group.max_replicas and not FILTERS[REPLICAS].check(info, group):
             return FILTERS[REPLICAS]
-        for extra in self.guarded_filters:
-            if not extra.check(info, group):
-                return extra
+        for plugin in self.guarded_filters:
+            if not plugin.check(info, group):
+                return plugin
         return None
 
     def has_room(self, info: NodeInfo, group: TaskGroup) -> bool:
         """Return whether a node passes all filters but the limit of replicas per node."""
         passes = first_rejection(info, group.shape) == PASSES
-        return passes and all(extra.check(info, group) for extra in self.guarded_filters)
+        return passes and all(plugin.check(info, group) for plugin in self.guarded_filters)
 
     def preference(self, info: NodeInfo, group: TaskGroup) -> tuple[int, int]:
         """Return the part of a node's score that comes before any strategy: first the service's
@@ -158,14 +161,14 @@ class GroupPlacement(Rankings):
     def _answers_for(self, question: str, group: TaskGroup, since: float = 0.0) -> NodeAnswers[Any]:
         """Return the cached answers that all groups with this shape and priority share."""
         key = (question, group.shape, group.policy.priority, self.may_evict)
-        found = self._answers.pop(key, None)
-        if found is None or since < found.since:
-            found = NodeAnswers(since)
-            size = sum(len(one.found) + ANSWERS_OVERHEAD for one in self._answers.values())
+        answers = self._answers.pop(key, None)
+        if answers is None or since < answers.since:
+            answers = NodeAnswers(since)
+            size = sum(len(cached.found) + ANSWERS_OVERHEAD for cached in self._answers.values())
             if size > ANSWERS_MAX:
                 self._answers.clear()
-        self._answers[key] = found
-        return found
+        self._answers[key] = answers
+        return answers
 
     def _drop_outdated_answers(self) -> None:
         """Forget the answers about changed nodes. They would be computed again anyway, and until
@@ -185,7 +188,7 @@ class GroupPlacement(Rankings):
 
     @property
     def reads_tasks(self) -> bool:
-        """Whether a plug-in has told apart the tasks of one service."""
+        """Whether a plug-in has read anything that differs between the tasks of one service."""
         return Scope.TASK in (self._filter_reads.scope, self._strategy_reads.scope)
 
     @property
@@ -205,7 +208,8 @@ class GroupPlacement(Rankings):
         return True
 
     def _has_read_more(self) -> bool:
-        """Return whether the plug-ins depend on more than the current way of placing allows."""
+        """Return whether a plug-in has read more than the current grouping and caching assume. If
+        so, placing must stop until :meth:`_follow_reads` has adapted them."""
         scope = Scope.TASK if self.by_task else Scope(self._watches_load)
         return self._filter_reads.scope > scope or self._strategy_reads.scope > max(scope, 1)
 
@@ -269,6 +273,8 @@ class GroupPlacement(Rankings):
     def _place_by_shape(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> int:
+        """Place tasks with a strategy whose scores are cached by shape. Return how many were
+        placed."""
         shape, limit = group.shape, group.max_replicas or NO_LIMIT
         placed = 0
         while placed < len(tasks):
@@ -311,6 +317,8 @@ class GroupPlacement(Rankings):
     def _place_by_score(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> int:
+        """Place tasks by scoring every node that fits. Return how many were placed."""
+
         def accepts(info: NodeInfo) -> bool:
             return self.rejected_by(info, group) is None
 
@@ -328,6 +336,7 @@ class GroupPlacement(Rankings):
                 return placed
 
     def _spread(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> int:
+        """Place tasks with the strategy ``spread``. Return how many were placed."""
         penalties = self.failures.penalties.get(group.key[:2])
         placed = 0
         if not group.levels and not penalties and group.key not in self.views:
@@ -348,7 +357,7 @@ class GroupPlacement(Rankings):
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> tuple[int, bool]:
         """Place tasks on nodes that have no tasks of the service. Return how many were placed, and
-        whether that is final; if not, the service needs its own pool for the rest."""
+        whether that result is final. If it is not, the service needs its own pool for the rest."""
         shape = group.shape
         pool, counts = self._pool(shape), group.counts
         heap = pool.heap
@@ -377,6 +386,7 @@ class GroupPlacement(Rankings):
         decisions.append(Decision(task, new))
 
     def _assigned(self, task: Task, info: NodeInfo, shape: Shape, message: str) -> Task:
+        """Return a copy of a task that is assigned to a node."""
         new = copy(task)
         new.node_id = info.node.id
         new.state = ASSIGNED
@@ -395,6 +405,7 @@ class GroupPlacement(Rankings):
         return cast("Task", new)
 
     def _leave_for_node(self, task_id: str) -> None:
+        """Remove a task from the waiting tasks, because it was assigned."""
         group = self.waiting.pop(task_id, None)
         if group is not None:
             group.drop(task_id)  # the caller closes the group

@@ -3,8 +3,8 @@
 :func:`plan` creates the tasks that the orchestrator would create, lets the scheduler place them,
 and returns a :class:`Plan`. It changes nothing. ``replicas`` is the total number of a service's
 tasks, so its tasks in ``existing`` count. Tasks whose node is down, drained or gone are *lost*, and
-new ones are placed instead. A global service gets a task on each node that is up, active and meets
-its constraints.
+replacements are placed. A global service gets a task on each node that is up, active and meets its
+constraints.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from pyswarm.scheduler.rebalance import Move, rebalance
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 
-ROWS_MAX = 100  # rows that `str(plan)` shows; it counts the rest
+ROWS_MAX = 100  # rows that `str(plan)` shows; the remaining rows are only counted
 
 
 @attrs.frozen
@@ -62,48 +62,54 @@ class Assignment:
         """The names of the units that the task holds, wholly or in part, by kind of generic
         resource. Counted units are named "0", "1" and so on, unless a node has more than 256."""
         held = self.task.assigned_generic
-        return {one.kind: names for one in held if (names := one.names or one.numbered)}
+        return {
+            resource.kind: names
+            for resource in held
+            if (names := resource.names or resource.numbered)
+        }
 
 
 class GroupRejections:
     """The rejections for one group of tasks, computed on first use."""
 
-    __slots__ = ("plan", "_task", "_found")
+    __slots__ = ("plan", "_task", "_rejections")
 
     def __init__(self, plan: Plan, task: Task) -> None:
         self.plan: Plan = plan
         self._task = task
-        self._found: dict[str, tuple[Rejected, ...]] | None = None
+        self._rejections: dict[str, tuple[Rejected, ...]] | None = None
 
     def all(self) -> dict[str, tuple[Rejected, ...]]:
         """Return the nodes that cannot take such a task, by filter."""
-        if self._found is None:
+        if self._rejections is None:
             scheduler = self.plan._current_scheduler()
-            self._found = rejections_of(scheduler, scheduler.group_of(self._task))
-        return self._found
+            self._rejections = rejections_of(scheduler, scheduler.group_of(self._task))
+        return self._rejections
 
 
 class PendingTask:
     """A task that no node can take. ``reason`` is Swarm's message."""
 
-    __slots__ = ("service", "slot", "reason", "task", "_why")
+    __slots__ = ("service", "slot", "reason", "task", "_group_rejections")
 
     def __init__(self, service: str, task: Task, why: GroupRejections) -> None:
         self.service: str = service
         self.slot: int = task.slot
         self.reason: str = task.err
         self.task: Task = task
-        self._why = why
+        self._group_rejections = why
 
     @property
     def rejections(self) -> dict[str, tuple[Rejected, ...]]:
         """The rejected nodes by filter, each with what it lacks."""
-        found = self._why.all()
+        by_filter = self._group_rejections.all()
         if not self.task.node_id:
-            return found
-        name = self._why.plan._current_scheduler().by_id[self.task.node_id].name
-        mine = {key: tuple(n for n in nodes if n.node == name) for key, nodes in found.items()}
-        return {key: nodes for key, nodes in mine.items() if nodes}
+            return by_filter
+        name = self._group_rejections.plan._current_scheduler().by_id[self.task.node_id].name
+        own_node = {
+            key: tuple(n for n in nodes if n.node == name) for key, nodes in by_filter.items()
+        }
+        return {key: nodes for key, nodes in own_node.items() if nodes}
 
     def __repr__(self) -> str:
         return f"<PendingTask {self.service}.{self.slot or self.task.node_id}: {self.reason}>"
@@ -137,15 +143,16 @@ class Plan:
         """The existing tasks that were preempted, or stopped with their gang."""
 
     def _current_scheduler(self) -> Scheduler:
-        """Return the scheduler for immediate use. The plan of a fleet only borrows it."""
+        """Return the scheduler for immediate use. In the plan of a fleet, it is valid only until
+        the fleet's next change is computed."""
         return self.scheduler
 
     def _pending(self, tasks: Iterable[Task]) -> tuple[PendingTask, ...]:
         scheduler, pending = self._current_scheduler(), []
-        whys: dict[object, GroupRejections] = {}
+        by_group: dict[object, GroupRejections] = {}
         for task in tasks:
-            why = whys.setdefault(scheduler.key_of(task), GroupRejections(self, task))
-            pending.append(PendingTask(self._service_of(task), task, why))
+            rejections = by_group.setdefault(scheduler.key_of(task), GroupRejections(self, task))
+            pending.append(PendingTask(self._service_of(task), task, rejections))
         return tuple(pending)
 
     def _name_of_node(self, node_id: str) -> str:
@@ -189,23 +196,23 @@ class Plan:
         ``node.role``. Nodes without it count under the empty value. Raises ``NotFound`` if no node
         has it.
         """
-        found: dict[str, int] = {}
+        totals: dict[str, int] = {}
         counts = self.counts(service_name)
         nodes = [info.node for info in self._current_scheduler().by_id.values()]
         for id, value in label_values(nodes, label).items():
-            found[value] = found.get(value, 0) + counts[self._names[id]]
-        return found
+            totals[value] = totals.get(value, 0) + counts[self._names[id]]
+        return totals
 
     def name_of(self, info: NodeInfo) -> str:
         """Return the name of a node in this plan."""
         return self._names[info.id]
 
     def sample(self, service_name: str) -> Task | None:
-        """Return one task of a service, a pending one if there is any."""
+        """Return one task of a service, preferably a pending task, or None if it has no tasks."""
         for listed in (self.pending, self.assignments):
-            for one in listed:
-                if one.service == service_name:
-                    return one.task
+            for entry in listed:
+                if entry.service == service_name:
+                    return entry.task
         ids = [id for id, name in self._services.items() if name == service_name]
         tasks = (
             task for task in self._current_scheduler().tasks.values() if task.service_id in ids
@@ -214,20 +221,25 @@ class Plan:
 
     def rebalance(self, max_moves: int | None = None) -> tuple[Move, ...]:
         """Return the moves of tasks that would get a better node if they were placed now."""
-        made = self._current_scheduler()
-        scheduler = Scheduler(strategy=made.strategy, filters=made.filters)
-        scheduler.drivers = dict(made.drivers)
-        scheduler.policies, scheduler.slot_nodes = dict(made.policies), dict(made.slot_nodes)
-        scheduler.service_labels.update(made.service_labels)
-        for info in made.by_id.values():
+        original = self._current_scheduler()
+        scheduler = Scheduler(strategy=original.strategy, filters=original.filters)
+        scheduler.drivers = dict(original.drivers)
+        scheduler.policies, scheduler.slot_nodes = (
+            dict(original.policies),
+            dict(original.slot_nodes),
+        )
+        scheduler.service_labels.update(original.service_labels)
+        for info in original.by_id.values():
             scheduler.upsert_node(info.node)
-        for task in made.tasks.values():
+        for task in original.tasks.values():
             scheduler.upsert_task(task)
-        tasks = [t for t in made.tasks.values() if t.slot and t.desired_state is TaskState.RUNNING]
-        return rebalance(scheduler, tasks, made.now, max_moves)
+        tasks = [
+            t for t in original.tasks.values() if t.slot and t.desired_state is TaskState.RUNNING
+        ]
+        return rebalance(scheduler, tasks, original.now, max_moves)
 
     def explain(self, service_name: str) -> str:
-        """Explain why tasks of a service are pending; "" if none is."""
+        """Explain why tasks of a service are pending; the result is empty if no task is pending."""
         lines: list[str] = []
         for pending in self.pending:
             if pending.service == service_name and pending.reason not in lines:
@@ -249,7 +261,9 @@ class Plan:
             (service, "(lost)", f"{count}  {reason}")
             for service, _, count, reason in self.lost_counts()
         ]
-        rows += [(one.service, "(evicted)", f"1  {one.task.err}") for one in self.evicted]
+        rows += [
+            (evicted.service, "(evicted)", f"1  {evicted.task.err}") for evicted in self.evicted
+        ]
         more = len(rows) - 1 - ROWS_MAX
         widths = [max(len(row[column]) for row in rows) for column in (0, 1)]
         lines = [
@@ -269,18 +283,20 @@ class Plan:
     def lost_counts(self) -> list[tuple[str, str, int, str]]:
         """Return the lost tasks as (service, node, number, reason)."""
         numbers: dict[tuple[str, str, str], int] = {}
-        for one in self.lost:
-            info = self._current_scheduler().by_id.get(one.task.node_id)
+        for assignment in self.lost:
+            info = self._current_scheduler().by_id.get(assignment.task.node_id)
             state = "gone" if info is None else "drained"
             if info is not None and info.node.state is NodeState.DOWN:
                 state = "down"
-            key = (one.service, one.node, f"{one.node} is {state}")
+            key = (assignment.service, assignment.node, f"{assignment.node} is {state}")
             numbers[key] = numbers.get(key, 0) + 1
-        return [(service, node, count, why) for (service, node, why), count in numbers.items()]
+        return [
+            (service, node, count, reason) for (service, node, reason), count in numbers.items()
+        ]
 
     def picture(self, by: str | None = None) -> Picture:
         """Return a drawing for notebooks: the nodes with their load, grouped by the label ``by``,
-        and the pending tasks. By default, the label is the one that most tasks are spread over."""
+        and the pending tasks. The default is the label that most tasks are spread over."""
         infos = self._current_scheduler().by_id.values()
         html = draw(infos, self._names, default_label(infos) if by is None else by)
         if self.pending:
@@ -298,11 +314,11 @@ class Plan:
 def node_names(nodes: Iterable[Node]) -> dict[str, str]:
     """Return a name for each node id: the host name, or the id if the host name is not unique."""
     listed = list(nodes)
-    holders: dict[str, int] = {}
+    counts: dict[str, int] = {}
     for node in listed:
-        holders[node.hostname] = holders.get(node.hostname, 0) + 1
+        counts[node.hostname] = counts.get(node.hostname, 0) + 1
     return {
-        node.id: node.hostname if node.hostname and holders[node.hostname] == 1 else node.id
+        node.id: node.hostname if node.hostname and counts[node.hostname] == 1 else node.id
         for node in listed
     }
 
@@ -319,8 +335,8 @@ def plan(
 ) -> Plan:
     """Place the tasks of ``services`` on ``nodes``, beside the ``existing`` tasks.
 
-    Tasks are served in the order of a swarm, as if the services were created one after another. A
-    spec stands for a service whose id is its name.
+    Tasks are placed in the same order as in a swarm, as if the services were created one after
+    another. If a spec is passed instead of a service, its name is used as the service id.
 
     Raises:
         InvalidArgument: a constraint is malformed, or a node or service occurs twice.
@@ -347,27 +363,27 @@ def plan(
         if task.state is TaskState.PENDING:
             tasks[task.id] = task
     names: dict[str, str] = {}
-    taken: set[str] = set()
+    used_names: set[str] = set()
     seniority = {(task.service_id, task.slot): queued_at(task) for task in lost}
     for service in _as_services(services):
         latest += 1
-        if service.id in names or service.spec.name in taken:
+        if service.id in names or service.spec.name in used_names:
             raise InvalidArgument(f"service {service.spec.name} is defined twice")
         check_policy(service.spec)
         for text in service.spec.task.placement.constraints:
             Constraint.parse(text)
         names[service.id] = service.spec.name
-        taken.add(service.spec.name)
+        used_names.add(service.spec.name)
         scheduler.upsert_service(
             _with_slot_nodes(service, [*lost, *by_service.get(service.id, [])])
         )
-        for task in _wanted(scheduler, service, by_service.get(service.id, []), latest):
+        for task in _missing_tasks(scheduler, service, by_service.get(service.id, []), latest):
             if seniority and (since := seniority.get((service.id, task.slot))):
                 task = replace(task, queued_at=since)
             tasks[task.id] = task
             scheduler.upsert_task(task)
     evicted = _settle(scheduler, tasks, now, latest + 1)
-    shown = [task for task in tasks.values() if not _is_idle(scheduler, task)]
+    shown = [task for task in tasks.values() if not _is_excluded_by_neighbours(scheduler, task)]
     return Plan(scheduler, shown, names, lost, evicted)
 
 
@@ -392,14 +408,15 @@ def _settle(
 
 
 def _with_slot_nodes(service: Service, existing: Iterable[Task]) -> Service:
-    """Return a sticky service with the nodes that the slots of its ``existing`` tasks have."""
+    """Return a sticky service with its slots bound to the nodes of its ``existing`` tasks. Other
+    services are returned unchanged."""
     if not policy_of(service.spec).is_sticky:
         return service
     own = (task for task in existing if task.service_id == service.id and _is_alive(task))
     return replace(service, slot_nodes=with_slot_nodes(service.slot_nodes, own))
 
 
-def _is_idle(scheduler: Scheduler, task: Task) -> bool:
+def _is_excluded_by_neighbours(scheduler: Scheduler, task: Task) -> bool:
     """Return whether a global service gets no task on this node because of its neighbours."""
     if task.state is not TaskState.PENDING or not task.node_id:
         return False
@@ -419,16 +436,17 @@ def _is_alive(task: Task) -> bool:
     return task.desired_state <= TaskState.COMPLETE and task.state <= TaskState.RUNNING
 
 
-def _wanted(
-    scheduler: Scheduler, service: Service, existing: Sequence[Task], order: float
+def _missing_tasks(
+    scheduler: Scheduler, service: Service, existing: Sequence[Task], created_at: float
 ) -> Iterator[Task]:
+    """Yield the new tasks that a service needs in addition to its ``existing`` tasks."""
     alive = [task for task in existing if _is_alive(task)]
     mode = service.spec.mode
     if isinstance(mode, Global | GlobalJob):
         taken = dict.fromkeys(task.node_id for task in alive)
         for info in scheduler.by_id.values():
             if info.id not in taken and _wants_global(info.node, service):
-                yield _task(service, 0, info.id, order)
+                yield _task(service, 0, info.id, created_at)
         return
     slots = dict.fromkeys(task.slot for task in alive)
     missing = _replicas(mode) - len(alive)
@@ -437,7 +455,7 @@ def _wanted(
         slot += 1
         if slot not in slots:
             missing -= 1
-            yield _task(service, slot, "", order)
+            yield _task(service, slot, "", created_at)
 
 
 def _replicas(mode: Replicated | ReplicatedJob) -> int:
@@ -458,7 +476,7 @@ def _wants_global(node: Node, service: Service) -> bool:
     )
 
 
-def _task(service: Service, slot: int, node_id: str, order: float) -> Task:
+def _task(service: Service, slot: int, node_id: str, created_at: float) -> Task:
     spec = service.spec
     is_job = isinstance(spec.mode, ReplicatedJob | GlobalJob)
     endpoint = spec.endpoint
@@ -466,7 +484,7 @@ def _task(service: Service, slot: int, node_id: str, order: float) -> Task:
         id=f"{service.id}.{slot or node_id}.plan",
         service_id=service.id,
         spec=spec.task,
-        created_at=order,
+        created_at=created_at,
         spec_version=service.spec_version or 1,
         slot=slot,
         node_id=node_id,

@@ -2,7 +2,7 @@
 
 :func:`parse_plan` takes plain data or a document from :func:`pyswarm.document.read_document`. It
 raises :class:`~pyswarm.errors.InvalidArgument` for unknown fields, wrong units and duplicate names,
-and the message names the place (``plan.yaml:7: services[0].ports[1]: …``). Services are built by
+and the message gives the location (``plan.yaml:7: services[0].ports[1]: …``). Services are built by
 :func:`~pyswarm.model.build.service_spec`, so each value means the same as elsewhere. All keys but
 names are optional::
 
@@ -18,9 +18,9 @@ names are optional::
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
-generic resource of a node is a number or a list of names, and that of a task is a number of units
-or a share of one unit, such as 0.25. An existing task has the reservations and ports of its
-service, unless its entry states others.
+generic resource of a node is a number or a list of names, and a generic resource of a task is a
+number of units or a share of one unit, such as 0.25. An existing task has the reservations and
+ports of its service, unless its entry overrides them.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ from pyswarm.scheduler.strategy import STRATEGIES
 T = TypeVar("T")
 E = TypeVar("E", bound=Enum)
 
-COUNT_MAX = 1_000_000  # tasks of one entry: far above any swarm, and half a gigabyte of memory
+# Tasks in one entry; far more than any swarm has, and half a gigabyte of memory.
+COUNT_MAX = 1_000_000
 DRIVER_NETWORK = "driver/"  # id prefix of the networks that stand for a driver
 PLUGIN_KINDS = {"volume": "Volume", "network": "Network", "log": "Log"}
 
@@ -120,21 +121,21 @@ def _member(cls: type[E]) -> Callable[[Place], E]:
 
 def _offer(place: Place) -> tuple[GenericResource, ...]:
     """Return the generic resources of a node: numbers, or lists of names."""
-    found = []
+    resources = []
     for kind, amount in sorted(place.pairs().items()):
         if not isinstance(amount.value, list | tuple):
-            found.append(GenericResource(kind, _count(amount)))
+            resources.append(GenericResource(kind, _count(amount)))
             continue
         names = amount.texts()
         if not names or len(dict.fromkeys(names)) != len(names):
             raise amount.wrong("a number or a list of different names")
-        found.append(GenericResource(kind, names=names))
-    return tuple(found)
+        resources.append(GenericResource(kind, names=names))
+    return tuple(resources)
 
 
 def _reservation(place: Place) -> tuple[GenericResource, ...]:
     """Return the generic resources that a task reserves: whole units, or a share of one."""
-    found = []
+    resources = []
     for kind, amount in sorted(place.pairs().items()):
         if isinstance(amount.plain, float | str) and "." in str(amount.plain):
             need = amount.parse(partial(parse_reservation, kind))
@@ -142,8 +143,8 @@ def _reservation(place: Place) -> tuple[GenericResource, ...]:
             need = GenericResource(kind, _count(amount))
         if not need.thousandths and not 0 < need.count <= COUNT_MAX:
             raise amount.wrong("a number of units from 1 on, or a share such as 0.25")
-        found.append(need)
-    return tuple(found)
+        resources.append(need)
+    return tuple(resources)
 
 
 def _constraint(place: Place) -> str:
@@ -274,17 +275,17 @@ def plan_to_dict(plan: Plan) -> dict[str, Json]:
 
 def networks_of(services: Iterable[ServiceSpec]) -> tuple[Network, ...]:
     """Return one network for each of the ``network_drivers`` of services from a plan file."""
-    found: dict[str, Network] = {}
+    networks: dict[str, Network] = {}
     for spec in services:
         for config in spec.task.networks:
             if config.target.startswith(DRIVER_NETWORK):
                 driver = config.target.removeprefix(DRIVER_NETWORK)
-                found[config.target] = Network(config.target, NetworkSpec(driver, driver=driver))
-    return tuple(found.values())
+                networks[config.target] = Network(config.target, NetworkSpec(driver, driver=driver))
+    return tuple(networks.values())
 
 
 def parse_plan(data: object, where: str = "plan") -> PlanInput:
-    """Parse a document; errors call it ``where``."""
+    """Parse a plan document. ``where`` is its name in error messages."""
     top = Place(data, where).fields(TOP_KEYS)
     nodes: dict[str, Node] = {}
     infos: dict[str, NodeInfo] = {}  # by name and by id
@@ -379,18 +380,19 @@ def _existing(
 
 
 def _existing_spec(
-    own: ServiceSpec, given: Mapping[str, object], service: ServiceSpec | None
+    entry_spec: ServiceSpec, given: Mapping[str, object], service: ServiceSpec | None
 ) -> ServiceSpec:
-    """Return the spec of existing tasks: their service's, except for the keys that they have."""
+    """Return the spec of existing tasks: the spec of their service, with the keys in ``given``
+    taken from ``entry_spec``."""
     if service is None:
-        return own
+        return entry_spec
     fields = {"reserve_cpu": "nano_cpus", "reserve_memory": "memory_bytes", "generic": "generic"}
-    reserved, resources = own.task.resources.reservations, service.task.resources
+    reserved, resources = entry_spec.task.resources.reservations, service.task.resources
     stated = {field: getattr(reserved, field) for key, field in fields.items() if key in given}
     resources = attrs.evolve(resources, reservations=attrs.evolve(resources.reservations, **stated))
     task = attrs.evolve(service.task, resources=resources)
     return attrs.evolve(
-        service, task=task, endpoint=(own if "ports" in given else service).endpoint
+        service, task=task, endpoint=(entry_spec if "ports" in given else service).endpoint
     )
 
 
@@ -398,8 +400,10 @@ def _service(place: Place) -> ServiceSpec:
     given = _fields(place, SERVICE_KEYS, "name")
     volumes = given.pop("volume_drivers", ())
     networks = given.pop("network_drivers", ())
-    given["mounts"] = [Mount(f"/{one}", volume=VolumeOptions(driver=one)) for one in volumes]
-    given["networks"] = [f"{DRIVER_NETWORK}{one}" for one in networks]
+    given["mounts"] = [
+        Mount(f"/{driver}", volume=VolumeOptions(driver=driver)) for driver in volumes
+    ]
+    given["networks"] = [f"{DRIVER_NETWORK}{driver}" for driver in networks]
     try:
         spec = service_spec(image=given["name"], **given)
         check_policy(spec)

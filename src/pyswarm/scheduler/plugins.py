@@ -2,11 +2,12 @@
 
 A plug-in gets proxies of the node and the group, which record the attributes that it uses. That
 tells the scheduler how long an answer stays valid (:class:`Scope`), without a declaration that
-could be wrong. A filter on node labels is asked once per node, and one that reads the slot is asked
-for every task. The scope only ever widens, and a wider scope gives the same placements more slowly.
+could be wrong. A filter on node labels is asked once per node, and a filter that reads the slot is
+asked for every task. The scope only ever widens, and a wider scope gives the same placements more
+slowly.
 
-A filter that raises or returns no answer rejects that node. A strategy that does so ranks that node
-last. Explanations call the plug-in again to report the error.
+A filter that raises or returns no answer rejects that node. If a strategy raises or returns no
+score, that node ranks last. Explanations call the plug-in again to report the error.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class Scope(IntEnum):
     LOAD = 1
     """Also the tasks on that node."""
     TASK = 2
-    """Also the single task, or other nodes."""
+    """Also the individual task, or other nodes."""
 
 
 _OF_NODE = {"node", "id", "name", "labels", "offer", "address", "index", "ready"}
@@ -47,14 +48,15 @@ _OF_TASK = {"cluster", "slot", "task.slot", "task.id", "task.name"}
 
 
 class Reads:
-    """The record of what some plug-ins have read."""
+    """A record of the attributes that a set of plug-ins has read."""
 
     def __init__(self) -> None:
         self.scope: Scope = Scope.NODE
         self.service_parts: dict[str, Callable[[TaskGroup], Hashable]] = {}
 
     def key(self, group: TaskGroup) -> Hashable:
-        """Return a value that is equal for groups that the plug-ins have not told apart."""
+        """Return a value that is equal for groups that agree in everything the plug-ins have
+        read."""
         return tuple([part(group) for part in self.service_parts.values()])
 
     def node(self, info: NodeInfo) -> NodeInfo:
@@ -145,18 +147,18 @@ class GuardedStrategy:
         try:
             return self._score(node, group)
         except Exception:
-            return (2,)
+            return (2,)  # ranks after numeric scores (0, …) and scores with strings (1, …)
 
     def _score(self, node: NodeInfo, group: TaskGroup) -> Score:
         score: tuple[Any, ...] = as_score(self._plugin.score(node, self._reads.group(group)))
-        if all(one.__class__ in (int, float) and one == one for one in score):
+        if all(part.__class__ in (int, float) and part == part for part in score):
             return (0, *score)
-        for one in score:
-            _check_answer(one, "numbers")
-            if not isinstance(one, Real | str):
-                raise TypeError(f"the result contains a {type(one).__name__}, expected numbers")
-        if any(isinstance(one, str) for one in score):  # strings cannot be compared with numbers
-            return cast("Score", (1, *((isinstance(one, str), one) for one in score)))
+        for part in score:
+            _check_answer(part, "numbers")
+            if not isinstance(part, Real | str):
+                raise TypeError(f"the result contains a {type(part).__name__}, expected numbers")
+        if any(isinstance(part, str) for part in score):  # strings cannot be compared with numbers
+            return cast("Score", (1, *((isinstance(part, str), part) for part in score)))
         return (0, *score)
 
     def failure(self, node: NodeInfo, group: TaskGroup) -> str:

@@ -1,8 +1,8 @@
 """The placement policy of a manager: its strategy and custom filters.
 
 Both are code, so they cannot be settings of the swarm: each manager gets them from the program that
-starts it. The leader uses its own, so all managers should have the same. They are called within a
-turn, so they must not wait or use randomness.
+starts it. Only the current leader's strategy and filters are used, so all managers should have the
+same policy. The plug-ins are called within a turn, so they must not wait or use randomness.
 """
 
 from __future__ import annotations

@@ -7,12 +7,18 @@ A pool is a binary heap of integers, each of which combines a node's rank with i
 Comparing two integers thus compares all criteria: first fewer recent failures (counted from five
 on), then fewer tasks of the service, then fewer tasks, then the node that was known first.
 
+A smaller rank is better. The heap is maintained lazily, by three rules.
+
 *A rank that grows is not updated.* When a task is placed, the node's entries in all pools become
-too small. Each is replaced by the true rank when it reaches the top of its heap. *A rank that
-shrinks is added.* When a task leaves a node, or the node changes, the change log records it, and
-each pool pushes the new rank on its next use; the old entry is a harmless duplicate. *A node that
-does not fit is dropped* when it reaches the top. Every change that may let it fit again is in the
-log, so it returns then. An empty pool thus costs nothing until such a change.
+too small. Each entry is replaced by the true rank when it reaches the top of its heap.
+
+*A rank that shrinks is added.* When a task leaves a node, or the node changes, the change log
+records it, and each pool pushes the new rank on its next use; the old entry is a harmless
+duplicate.
+
+*A node that does not fit is dropped* when it reaches the top. Every change that may let it fit
+again is in the log, so the node returns to the pool then. An empty pool thus costs nothing until
+such a change.
 """
 
 from __future__ import annotations
@@ -42,13 +48,13 @@ class Pool:
         self.nodes: Nodes = nodes
         self.shape: Shape = shape
         self.heap: list[int] = []
-        self.dead: dict[int, None] = {}
-        self.position: int = 0
-        self.members: int = 0
+        self.dead: dict[int, None] = {}  # the indexes of nodes whose heap entries are invalid
+        self.position: int = 0  # in the change log
+        self.members: int = 0  # the number of nodes at the last rebuild
         self.dynamic: bool = shape.dynamic  # whether placing a task on a node can make it unfit
 
     def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> None:
-        """Rebuild the pool from those of ``candidates`` that the shape admits."""
+        """Rebuild the pool from the ``candidates`` that the shape admits."""
         shape, classes = self.shape, self.shape.classes
         plain = not shape.node_constraints and not shape.excluded
         admitted = [
@@ -78,7 +84,7 @@ class Pool:
         return not self.shape.dynamic or self.shape.fits(info)
 
     def catch_up(self, changes: ChangeLog) -> bool:
-        """Apply the logged changes; False if they were dropped and a rebuild is needed."""
+        """Apply the logged changes. Return False if the log was trimmed and a rebuild is needed."""
         if self.position == changes.end:
             return True
         changed = changes.since(self.position)
@@ -103,8 +109,8 @@ class Pool:
     def live(self) -> list[NodeInfo]:
         """Return the nodes still in the heap, each once."""
         indexes = dict.fromkeys(entry & INDEX_MASK for entry in self.heap)
-        found = (self.nodes[index] for index in indexes if index not in self.dead)
-        return [info for info in found if info is not None]
+        infos = (self.nodes[index] for index in indexes if index not in self.dead)
+        return [info for info in infos if info is not None]
 
     def sweep(self) -> None:
         """Remove duplicates and dropped nodes."""

@@ -1,12 +1,12 @@
-"""Finds the room that waiting tasks get once stopping tasks and victims have ended.
+"""Finds room for waiting tasks by waiting for stopping tasks and by preempting *victims*.
 
 On each node, all tasks of lower priority are left out. If the waiting task then fits, they are put
 back one by one, starting with the highest priority, as long as it still fits. The rest are the
-victims, and each is exchanged for a smaller one if that is enough. A gang is one victim, which
-frees room on all its nodes.
+victims, and each victim is exchanged for a smaller task if that frees enough room. A gang is one
+victim, which frees room on all its nodes.
 
 The best node is the one whose most important victim has the lowest priority, so a node that needs
-no victims comes first. Then follow the service's placement preferences, recent failures and
+no victims comes first. Ties are broken by the service's placement preferences, recent failures and
 affinities, the number of victims, their size, and the strategy.
 
 When all tasks have room, every victim whose room turned out not to be needed is spared.
@@ -51,7 +51,7 @@ class Room(NamedTuple):
     priority: int  # of the most important victim
     loss: tuple[int, ...]  # the number of tasks that stop, and their size
     rank: tuple[float, ...]
-    """The order of rooms for a service that has no tasks on them and prefers no nodes."""
+    """The sort key of this room for a service that has no tasks on the node and no preferences."""
 
 
 def size_of(tasks: Iterable[Task]) -> Size:
@@ -66,8 +66,9 @@ def size_of(tasks: Iterable[Task]) -> Size:
     return generic, nano_cpus, memory_bytes
 
 
-def _keeping_order(victim: Victim) -> tuple[object, ...]:
-    """Return a sort key. Keeping gangs and small tasks first leaves few victims."""
+def _sparing_order(victim: Victim) -> tuple[object, ...]:
+    """Return the sort key for sparing victims. Within a priority, sparing gangs and small tasks
+    first leaves few victims."""
     first = victim.tasks[0]
     seniority = (queued_at(first), first.service_name, first.slot, first.id)
     return (-victim.priority, -len(victim.tasks), victim.size, *seniority)
@@ -86,10 +87,10 @@ class Preemption:
         self._state, self._priority, self._own = state, priority, own
         self._stopped: dict[str, None] = {}  # the ids of the victims' tasks
         self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
-        self._counts: dict[int, int] = {}  # the service's tasks by node index, reserved ones too
+        self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
         self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
         self._gangs: dict[str, Victim] = {}
-        self._met_gang = False
+        self._has_seen_gang = False
         self._packs = type(state.strategy) is BinPack
 
     def search(self, waiting: Waiting, own_nodes: Iterable[NodeInfo]) -> None:
@@ -104,26 +105,28 @@ class Preemption:
                 self._stop(gang)
             self._fill(waiting)
         if len(self.reservations) > 1:
-            for victim in sorted(self.victims, key=_keeping_order):
+            for victim in sorted(self.victims, key=_sparing_order):
                 self._spare_if_possible(victim)
 
     def _fill(self, waiting: Waiting) -> None:
+        """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
         self.reservations, self._taken = {}, {}
         self._counts = state.counts_without(waiting[0][0].service_id, self._own)
-        left: dict[TaskGroup, list[Task]] = {}
+        remaining: dict[TaskGroup, list[Task]] = {}
         for group, task in waiting:
             group.counts = self._counts
             info = state.node_set_aside_for(task)
             room = self._room(info, group, may_preempt=False) if info is not None else None
-            if room is not None and self._has_place(room.node, group):
+            if room is not None and self._is_below_replica_limit(room.node, group):
                 self._take(group, task, room)
             else:
-                left.setdefault(group, []).append(task)
-        for group, tasks in left.items():
+                remaining.setdefault(group, []).append(task)
+        for group, tasks in remaining.items():
             self._fill_group(group, tasks)
 
     def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> None:
+        """Give each task the best remaining room, until no node has any."""
         state = self._state
         heaps: dict[Branch, list[tuple[int, Any, int, int, Room]]] = {}
         rooms: dict[int, Room | None] = {}
@@ -133,7 +136,7 @@ class Preemption:
         def offer(index: int, room: Room | None) -> None:
             nonlocal offers
             rooms[index] = room
-            if room is not None and self._has_place(room.node, group):
+            if room is not None and self._is_below_replica_limit(room.node, group):
                 info, offers = room.node, offers + 1
                 score = state.guarded_strategy.score(info, group)
                 rank = (*state.preference(info, group), *room.loss, *score)
@@ -165,17 +168,17 @@ class Preemption:
                 offer(index, self._room(state.node_at(index), group))
 
     def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> dict[int, Room | None]:
-        """Return the room on each node that may be best for one of so many tasks; only on
-        ``node_id`` for a task created for that node."""
+        """Return the rooms, by node index, that may be best for any of ``tasks`` waiting tasks. For
+        a task that was created for a node, only that node, ``node_id``, is considered."""
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
             return {info.index: self._room(info, group) for info in infos}
-        common = Preemption(state, self._priority)
+        shared_search = Preemption(state, self._priority)
 
         def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
-            common._met_gang = False  # what a gang costs depends on its other nodes
-            return common._room(info, group), not common._met_gang
+            shared_search._has_seen_gang = False  # what a gang costs depends on its other nodes
+            return shared_search._room(info, group), not shared_search._has_seen_gang
 
         answers: NodeAnswers[Room] = state._answers_for("rooms", group)
         cached = answers.catch_up(state, evaluate)
@@ -185,7 +188,7 @@ class Preemption:
         rooms: dict[int, Room | None] = {}
         if has_preferences or not (state.spreads or self._packs):
             rooms |= cached
-        else:  # `Room.rank` applies to all nodes but those with the service's own tasks or room
+        else:  # `Room.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
             rooms |= {
                 room.node.index: room for room in nsmallest(count, cached.values(), key=_RANK)
@@ -193,7 +196,7 @@ class Preemption:
             rooms |= {index: cached.get(index) for index in self._counts}
         return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
 
-    def _has_place(self, info: NodeInfo, group: TaskGroup) -> bool:
+    def _is_below_replica_limit(self, info: NodeInfo, group: TaskGroup) -> bool:
         return not group.max_replicas or group.count_on(info) < group.max_replicas
 
     def _take(self, group: TaskGroup, task: Task, room: Room) -> dict[int, None]:
@@ -219,6 +222,7 @@ class Preemption:
         return dict.fromkeys(self._state.by_id[task.node_id].index for task in victim.tasks)
 
     def _is_gone(self, task: Task) -> bool:
+        """Return whether the room of a task will be available to the waiting tasks."""
         is_leaving = self._state.reservations.is_leaving(task)
         return is_leaving or task.id in self._stopped or task.id in self._own
 
@@ -244,7 +248,7 @@ class Preemption:
         if not state.has_room(trial, group):
             return None
         candidates = [(self._victim(tasks[0]), tasks) for tasks in lower.values()]
-        candidates.sort(key=lambda candidate: _keeping_order(candidate[0]))
+        candidates.sort(key=lambda candidate: _sparing_order(candidate[0]))
         victims = self._choose(trial, group, candidates)
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
@@ -255,7 +259,8 @@ class Preemption:
     def _choose(
         self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
     ) -> tuple[Victim, ...]:
-        """Put as many candidates back on ``trial`` as the task allows; return the others."""
+        """Put as many candidates back on ``trial`` as still leave room for the task. Return the
+        remaining candidates, which are the victims."""
 
         def exchange(added: list[Task], removed: list[Task]) -> bool:
             for task in removed:
@@ -277,14 +282,14 @@ class Preemption:
         victims = []
         for victim, tasks in stopped:
             cost = _cost(victim)
-            smaller = [one for one in reversed(kept) if _cost(one[0]) < cost]
-            smaller.sort(key=lambda one: _cost(one[0]))
-            other = next((one for one in smaller if exchange(tasks, one[1])), None)
+            smaller = [spared for spared in reversed(kept) if _cost(spared[0]) < cost]
+            smaller.sort(key=lambda spared: _cost(spared[0]))
+            other = next((spared for spared in smaller if exchange(tasks, spared[1])), None)
             if other is not None:
                 kept.remove(other)
             victims.append(other or (victim, tasks))
         if victims != stopped:  # an exchange may have made another victim needless
-            victims = [one for one in victims if not exchange(one[1], [])]
+            victims = [entry for entry in victims if not exchange(entry[1], [])]
         return tuple(victim for victim, _ in victims)
 
     def _may_preempt(self, task: Task) -> bool:
@@ -297,14 +302,14 @@ class Preemption:
         policy = state.policy(service_id)
         if not policy.is_gang:
             return Victim(policy.priority, (task,), size_of((task,)))
-        self._met_gang = True
+        self._has_seen_gang = True
         if service_id not in self._gangs:
             tasks = tuple(state.room_holders_of(service_id))
             self._gangs[service_id] = Victim(policy.priority, tasks, size_of(tasks))
         return self._gangs[service_id]
 
     def _spare_if_possible(self, victim: Victim) -> None:
-        """Let a victim run on if all reservations on its nodes fit beside it."""
+        """Let a victim keep running if all reservations on its nodes fit beside it."""
         state, ids = self._state, [task.id for task in victim.tasks]
         for id in ids:
             del self._stopped[id]

@@ -17,11 +17,11 @@ from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import Tree
 
-POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
+POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
 POOL_ENTRIES_PER_NODE = 8
-POOLS_WANTED = 256  # shapes in use on a busy cluster; a lost pool costs a pass over all nodes
-POOLS_WANTED_ENTRIES_MAX = 1 << 21  # the most entries that are granted for them (80 MB)
-SHAPES_MAX = 4096  # kilobytes of cached shapes; most take one, and all are cheap to recompute
+POOLS_WANTED = 256  # shapes in use on a busy cluster; rebuilding a pool visits all nodes
+POOLS_WANTED_ENTRIES_MAX = 1 << 21  # the largest budget for that many pools (80 MB)
+SHAPES_MAX = 4096  # kilobytes of cached shapes; most take 1 KB, and all are cheap to recompute
 NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
 RANKINGS_PER_SKIP = 8  # one more check of the memory budget is skipped for this many rankings
@@ -30,7 +30,8 @@ FILTERED_SHAPES_MAX = 256  # for each of these kinds
 
 
 class Exclusions:
-    """The nodes that custom filters reject for one kind of service, and the shapes without them."""
+    """The nodes that custom filters reject for one kind of service, and the shapes that exclude
+    these nodes. Services are of one kind if they agree in everything that the filters have read."""
 
     __slots__ = ("nodes", "position", "shapes")
 
@@ -48,6 +49,7 @@ class Rankings(ClusterState):
         self.pools: dict[Shape, Pool] = {}
         self.last_pool: Pool | None = None
         self.views: dict[GroupKey, ServicePool | Tree] = {}
+        """The rankings of the groups that cannot use the shared pool of their shape."""
         self.scored: dict[tuple[Shape, bool, Hashable], ScoredPool] = {}
         """By shape, whether the pool scores every node, and the demand that it is for."""
         self.equivalents: EquivalentNodes = EquivalentNodes()
@@ -66,41 +68,43 @@ class Rankings(ClusterState):
         The result is valid only if the scope of ``reads`` is still ``NODE`` afterwards.
         """
         parts = len(reads.service_parts)
-        found = self._exclusions.pop(reads.key(group), None) or Exclusions()
-        changed = self._nodes_changed.since(found.position)
-        found.position = self._nodes_changed.end
+        exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
+        changed = self._nodes_changed.since(exclusions.position)
+        exclusions.position = self._nodes_changed.end
         for index in range(len(self.nodes)) if changed is None else changed:
             info = self.nodes[index]
-            if info is None or all(one.check(info, group) for one in filters):
-                found.nodes.pop(index, None)
+            if info is None or all(plugin.check(info, group) for plugin in filters):
+                exclusions.nodes.pop(index, None)
             else:
-                found.nodes[index] = None
-        if len(reads.service_parts) != parts:  # the filters tell more services apart than we knew
+                exclusions.nodes[index] = None
+        # The filters have read a further attribute of the service.
+        if len(reads.service_parts) != parts:
             self._exclusions.clear()
-        self._exclusions[reads.key(group)] = found  # at the end: the dict is in order of use
+        self._exclusions[reads.key(group)] = exclusions  # at the end: the dict is in order of use
         if len(self._exclusions) > EXCLUSIONS_MAX:
             del self._exclusions[next(iter(self._exclusions))]
         needs = group.shape.needs
-        if needs not in found.shapes:
-            if len(found.shapes) >= FILTERED_SHAPES_MAX:
-                found.shapes.clear()
-            found.shapes[needs] = Shape(needs, found.nodes)
-        return found.shapes[needs]
+        if needs not in exclusions.shapes:
+            if len(exclusions.shapes) >= FILTERED_SHAPES_MAX:
+                exclusions.shapes.clear()
+            exclusions.shapes[needs] = Shape(needs, exclusions.nodes)
+        return exclusions.shapes[needs]
 
     def _candidates(self, shape: Shape) -> Iterable[NodeInfo | None]:
-        """Return the nodes to check: those a constraint names, or those of classes that fit."""
+        """Return the nodes to check: the nodes that a constraint names, or else all nodes of the
+        classes that fit."""
         for constraint in shape.node_constraints:
             key = direct_key(constraint)
             if key is not None:
                 return [self.nodes[index] for index in self.named.get(key, ())]
         if len(self.members) * NODES_PER_CLASS_MIN > len(self.by_id):
             return self.nodes
-        found: list[NodeInfo | None] = []
+        candidates: list[NodeInfo | None] = []
         for members in self.members.values():
             sample = self.nodes[next(iter(members))]
             if sample is not None and shape.class_fit(sample) == FITS:
-                found += [self.nodes[index] for index in members]
-        return found
+                candidates += [self.nodes[index] for index in members]
+        return candidates
 
     def _pool(self, shape: Shape) -> Pool:
         pool = self.pools.get(shape)
@@ -118,7 +122,7 @@ class Rankings(ClusterState):
     def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
         """Return the ranking for this group alone, created or brought up to date."""
         view = self.views.pop(group.key, None)
-        current = (
+        is_current = (
             view is not None
             and view.shape is group.shape
             and view.counts is group.counts
@@ -129,7 +133,7 @@ class Rankings(ClusterState):
                 else view.catch_up(self.freed, self.layout)
             )
         )
-        if view is None or not current:
+        if view is None or not is_current:
             if isinstance(view, Tree):
                 self._drop_tree(group.service_id, view)
             view = self._new_view(group, penalties)
@@ -139,10 +143,10 @@ class Rankings(ClusterState):
     def _new_view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
         admitted = self._pool(group.shape).live()
         if not group.levels:
-            own = ServicePool(self.nodes, group.shape, group.counts, penalties, group.max_replicas)
-            own.fill_with(admitted)
-            own.position = self.freed.end
-            return own
+            pool = ServicePool(self.nodes, group.shape, group.counts, penalties, group.max_replicas)
+            pool.fill_with(admitted)
+            pool.position = self.freed.end
+            return pool
         tree = Tree(
             self.nodes, group.shape, group.levels, group.counts, penalties, group.max_replicas
         )
@@ -186,5 +190,5 @@ class Rankings(ClusterState):
             if len(shape.classes) > 2 * len(self.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
         if self.trim_shapes(SHAPES_MAX):
-            self.pools = {one: pool for one, pool in self.pools.items() if self.is_cached(one)}
+            self.pools = {key: pool for key, pool in self.pools.items() if self.is_cached(key)}
             self.scored = {key: pool for key, pool in self.scored.items() if self.is_cached(key[0])}

@@ -4,9 +4,10 @@ A task is removed from the scheduler's state and placed again. It moves only if 
 strictly better (see :mod:`~pyswarm.scheduler.pools` for the ranking), or if its old node no longer
 fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
 
-The criteria of the ranking are settled one after another, because a move for an earlier one also
-serves the later ones: a task that leaves a crowded zone also relieves its node. For each criterion,
-tasks leave the fullest places first, so no place gives away a task and then receives one.
+The criteria of the ranking are settled one after another, because a move for an earlier criterion
+also helps the later criteria: a task that leaves a crowded zone also relieves its node. For each
+criterion, tasks leave the fullest branches and nodes first, so no branch or node gives away a task
+and then receives one.
 
 A task that moves holds its resources on the old node until its successor runs, so no move relies on
 resources that another move frees. A task with data on its node never moves.
@@ -30,11 +31,12 @@ from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import paths_of
 
 ROUNDS_MAX = 4
-"""Rounds over all tasks: a move may let another task fit, but the first round finds most."""
+"""The limit of passes over all tasks. A move may let another task fit, but the first pass finds
+most moves."""
 
 BY_SERVICE, BY_LOAD = 1 << 20, (1 << 20) + 1
-"""The criteria of the ranking that follow the levels of placement preferences, which count from 0:
-those that concern the task's service, and the node's whole load."""
+"""Numbers for the criteria of the ranking. The levels of placement preferences are numbered from 0.
+After them come the criteria that concern the task's service, and then the node's total load."""
 
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 """The types of file system with which the local volume driver mounts storage of other hosts."""
@@ -69,18 +71,18 @@ def rebalance(
     staying = {task.id: task for task in tasks if task.node_id in scheduler.by_id}
     staying = {id: task for id, task in staying.items() if not has_local_data(task)}
     depth = max((len(task.spec.placement.preferences) for task in staying.values()), default=0)
-    found: dict[str, list[Move]] = {}
+    by_service: dict[str, list[Move]] = {}
     for _ in range(ROUNDS_MAX):
         before = len(staying)
         for criterion in range(depth + 2):
             for task in _candidates(scheduler, list(staying.values()), criterion, depth):
                 last = criterion if criterion < depth else BY_SERVICE + criterion - depth
                 if (move := _find_move(scheduler, task, now, last)) is not None:
-                    found.setdefault(task.service_id, []).append(move)
+                    by_service.setdefault(task.service_id, []).append(move)
                     del staying[task.id]
         if len(staying) == before:
             break
-    ordered = sorted(found.values(), key=lambda moves: (len(moves), moves[0].service))
+    ordered = sorted(by_service.values(), key=lambda moves: (len(moves), moves[0].service))
     return tuple(move for moves in ordered for move in moves)[:max_moves]
 
 
@@ -110,7 +112,7 @@ def _candidates(
 
 
 def _by_load(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
-    """Return tasks with those of the worst nodes first."""
+    """Sort the tasks so that the tasks on the worst-ranked nodes come first."""
     if not scheduler.spreads:
         infos = scheduler.by_id
         scores = {t.id: scheduler.score(infos[t.node_id], scheduler.group_of(t)) for t in tasks}
@@ -124,7 +126,8 @@ def _by_load(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
 
 
 def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
-    """Return the tasks of one service, each from the fullest branch and node that is left."""
+    """Sort the tasks of one service so that each is on the branch and node that is fullest once the
+    tasks before it have left."""
     view = GroupView(scheduler, scheduler.group_of(tasks[0]))
     group, levels = view.group, view.levels(None)
     keys: dict[str, tuple[int, ...]] = {}
@@ -146,12 +149,12 @@ def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move 
     to ``last``."""
     info = scheduler.by_id[task.node_id]
     scheduler.remove_task(task.id)
-    again = replace(task, node_id="", state=TaskState.PENDING, err="", assigned_generic=())
-    scheduler.upsert_task(again)
-    placed = next((one.new for one in scheduler.schedule(now) if one.placed), None)
+    pending = replace(task, node_id="", state=TaskState.PENDING, err="", assigned_generic=())
+    scheduler.upsert_task(pending)
+    placed = next((decision.new for decision in scheduler.schedule(now) if decision.placed), None)
     scheduler.remove_task(task.id)
     target = scheduler.by_id[placed.node_id] if placed is not None else info
-    criterion, reason = (0, "") if target is info else _advantage(scheduler, again, info, target)
+    criterion, reason = (0, "") if target is info else _advantage(scheduler, pending, info, target)
     if not reason or criterion > last or placed is None:
         scheduler.upsert_task(task)
         return None
@@ -164,8 +167,8 @@ def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move 
 def _advantage(
     scheduler: Scheduler, task: Task, here: NodeInfo, there: NodeInfo
 ) -> tuple[int, str]:
-    """Return the first criterion by which ``there`` is better than ``here`` for a task on neither,
-    and a description of it; that is "" if it is not better."""
+    """Return the first criterion by which ``there`` is better than ``here``, and a description of
+    it. The description is empty if ``there`` is not better. The task must be on neither node."""
     group = scheduler.group_of(task)
     rejecting_filter = scheduler.rejected_by(here, group)
     if rejecting_filter is not None:

@@ -1,11 +1,12 @@
-"""Room that is set aside for waiting tasks. Both kinds are stored in the tasks themselves.
+"""Room that is set aside for waiting tasks. There are two kinds, both stored in the tasks.
 
 *Kept room* (``Task.kept_room``) is what a slot's earlier task held. It stays with the slot until
 its successor has a node, and only a higher priority can take it.
 
 A *reservation* (``Task.reserved_on``) is room that a waiting task gets once other tasks have ended.
-It binds only the tasks that come later in the queue. So before an earlier task is served, the
-reservations are *lifted*, and each owner renews its own when its turn comes.
+It keeps out only the tasks that come later in the queue. So before an earlier task is served, the
+reservations are *lifted* (taken off their nodes), and each *owner* (the waiting task) renews its
+reservation when its turn comes.
 
 On a node, either kind is a *placeholder*: a pending copy of its owner that holds resources and host
 ports, but is not active. Filters and rankings therefore need not know about reservations.
@@ -34,7 +35,7 @@ def holds_room(task: Task) -> bool:
 
 
 def room_of(task: Task) -> KeptRoom | None:
-    """Return what an assigned task holds on its node; None if that is nothing."""
+    """Return the resources and host ports that an assigned task holds, or None if it holds none."""
     if not holds_room(task):
         return None
     reserved = task.spec.resources.reservations
@@ -54,7 +55,8 @@ def is_reservation(task: Task) -> bool:
 
 
 def reservation_for(task: Task, node: NodeInfo) -> Task:
-    """Return the placeholder for a task on ``node``, which is given as it will be then."""
+    """Return the placeholder for a task on ``node``. The node must be passed without the tasks that
+    are expected to end."""
     needs = task.spec.resources.reservations.generic
     units = node.claim(needs) if node.has(needs) else ()
     return replace(_placeholder(RESERVED, task, node.id), assigned_generic=units)
@@ -112,20 +114,21 @@ class Reservations:
         self.kept: dict[str, KeptRoom] = {}  # by the id of the owner
         self.reserved: dict[str, str] = {}  # node ids, by the id of the owner
         self.must_renew: bool = False
-        """Whether reservations were reported from outside, and have not been checked yet."""
+        """Whether the reservations must be searched again, for example because they were read from
+        the tasks and have not been checked yet."""
         self._successors: dict[str, str] = {}  # owners, by the task whose room they keep
-        self._placeholders: dict[str, Task] = {}  # those that are on their nodes
+        self._placeholders: dict[str, Task] = {}  # the placeholders that are on their nodes
         self._lifted: dict[str, Task] = {}
 
-    # What the tasks say
+    # Changes of tasks and nodes
 
     def note(self, task: Task) -> None:
-        """Follow the latest version of a task."""
+        """Update the kept room and the reservation of a task from its latest version."""
         room, node_id = None, ""
         if task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE:
             room, node_id = task.kept_room, task.reserved_on
         elif task.state > TaskState.RUNNING and task.desired_state is TaskState.READY:
-            room = room_of(task)  # it gets its successor only when its own delay is over
+            room = room_of(task)  # the ended task gets a successor only after its restart delay
         self._set(task.id, room, node_id)
         if room is not None or node_id:
             self.owners[task.id] = task
@@ -158,7 +161,7 @@ class Reservations:
             self._take(task.id)
 
     def update_nodes(self) -> None:
-        """Put the placeholders that are missing on their nodes."""
+        """Add all missing placeholders to their nodes."""
         for task_id in self.kept:
             self.restore_kept(task_id)
         lifted, self._lifted = self._lifted, {}
@@ -180,23 +183,24 @@ class Reservations:
 
     def holders_of_kept_room(self, service_id: str) -> dict[str, Task]:
         """Return the placeholders and predecessors that keep room for a service, by id."""
-        found = {}
+        holders = {}
         for task_id, room in self.kept.items():
             if self.owners[task_id].service_id == service_id and room.node_id in self._nodes:
                 holder = self._placeholders.get(KEPT + task_id) or self._placed.get(room.task_id)
                 if holder is not None:
-                    found[holder.id] = holder
-        return found
+                    holders[holder.id] = holder
+        return holders
 
     def is_leaving(self, task: Task) -> bool:
-        """Return whether a task on a node is about to give its room to anybody who waits."""
+        """Return whether a task on a node is about to give its room to any waiting task."""
         if task.desired_state <= TaskState.COMPLETE or is_reservation(task):
             return False
         keeper = self.keeper_of(task)
         if keeper is None:
             return True
         reservation = self._placeholders.get(RESERVED + keeper.id)
-        return reservation is not None and reservation.node_id == task.node_id  # it counts instead
+        # The reservation holds the room instead.
+        return reservation is not None and reservation.node_id == task.node_id
 
     def lift_kept(self, task_id: str) -> bool:
         """Free a task's kept room for its own placement; False if it is not free yet."""
@@ -212,7 +216,8 @@ class Reservations:
     # Reservations
 
     def placeholder_for(self, task: Task, node: NodeInfo) -> Task:
-        """Return :func:`reservation_for`, or the task's lifted placeholder if that is as good."""
+        """Return the result of :func:`reservation_for`, reusing the task's lifted placeholder if it
+        is equivalent."""
         lifted = self._lifted.get(task.id)
         is_same = lifted is not None and lifted.node_id == node.id and lifted.spec is task.spec
         if lifted and is_same and lifted.endpoint is task.endpoint and not _needs_units(task):

@@ -1,7 +1,8 @@
 """The saved form of a scheduler: its inputs and decisions, without its caches.
 
-Loading reports the same objects to an empty scheduler, as a new leader does, so it decides like the
-original. Nodes keep their order, because that breaks ties.
+Loading reports the same objects to an empty scheduler, as a new leader does, so the loaded
+scheduler makes the same decisions as the original. Nodes keep their order, because that breaks
+ties.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def fields_of(state: ClusterState) -> dict[str, object]:
 def restore(state: ClusterState, fields: dict[str, Any]) -> None:
     """Fill an empty state from the result of :func:`fields_of`."""
     for id, needs in fields["networks"].items():
-        state.drivers[id] = tuple(PluginNeed(*one) for one in needs)
+        state.drivers[id] = tuple(PluginNeed(*need) for need in needs)
     for text in fields["nodes"]:
         state.upsert_node(saved.from_text(Node, text))
     state.service_labels.update(fields["labels"])

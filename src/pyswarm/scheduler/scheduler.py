@@ -3,18 +3,18 @@
 Callers report nodes, networks and tasks as they change (:meth:`Scheduler.upsert_node` …).
 :meth:`Scheduler.schedule` then returns decisions: a task with its node, or with the reason why no
 node can take it. The scheduler takes plain objects, not a store, and derives all its state from
-them: after every single change or after the result alone, it decides the same. It uses no
-randomness: ties go to the node that was known first.
+them: it makes the same decisions whether it has seen every change or only the final objects. It
+uses no randomness: ties go to the node that was known first.
 
 Waiting tasks are served in one order (:data:`~pyswarm.scheduler.group.Turn`), in groups of a
 service and spec version. Each task goes to the node that is best at its turn, so a group gets the
-same places as its tasks would one by one. This module runs the queue.
+same nodes as its tasks would get one by one. This module runs the queue.
 :mod:`~pyswarm.scheduler.contention` serves one turn, and :mod:`~pyswarm.scheduler.placement`
 chooses the nodes.
 
-A group that finds no node becomes *pending by shape*. It is tried again only after a change that
-may give it a node or a reservation, and its reason is written again when the filters' verdicts have
-changed.
+A group that finds no node becomes *pending*, and is filed under its shape. It is tried again only
+after a change that may give it a node or a reservation, and its reason is written again when the
+filters' verdicts have changed.
 """
 
 from __future__ import annotations
@@ -79,7 +79,9 @@ class Scheduler(Contention):
     def dump(self) -> bytes:
         """Return the nodes, tasks, policies and recent failures, as JSON. It includes the tasks'
         specs with their environment, and no code: custom plug-ins are passed to :meth:`load`."""
-        names = (name for name, one in STRATEGIES.items() if type(one) is type(self.strategy))
+        names = (
+            name for name, strategy in STRATEGIES.items() if type(strategy) is type(self.strategy)
+        )
         return saved.encode(
             "Scheduler",
             strategy=next(names, None),
@@ -117,7 +119,8 @@ class Scheduler(Contention):
         return self
 
     def warm(self) -> None:
-        """Rank the nodes for tasks without needs in advance, to save the first task the time."""
+        """Rank the nodes for tasks without needs in advance, so that the first placement is
+        fast."""
         self._pool(self.plain)
 
     def schedule(
@@ -125,9 +128,9 @@ class Scheduler(Contention):
     ) -> list[Decision]:
         """Make at most ``limit`` decisions; the other tasks stay due.
 
-        ``now`` is cluster time in seconds. Assigned tasks get ``version``, or keep their own if it
-        is None. Decisions take effect here at once; reporting them again, as changes of the store,
-        does nothing.
+        ``now`` is cluster time in seconds. Assigned tasks get ``version``; if that is None, their
+        version is unchanged. Decisions take effect in the scheduler at once; reporting them again,
+        as changes of the store, does nothing.
         """
         self.now = now
         self.version = version
@@ -142,7 +145,8 @@ class Scheduler(Contention):
             self._serve_queue(self._wake(), decisions, limit)
             if not (self._has_freed_room or self._has_stopped_tasks):
                 self.ended_jobs.clear()
-                self._seen = self.freed.end  # trials and renewals have freed nothing in the end
+                # Tentative placements and renewals free no room overall.
+                self._seen = self.freed.end
                 break
         if self.reservations.owners:
             self.reservations.update_nodes()
@@ -193,7 +197,7 @@ class Scheduler(Contention):
         return sorted(((self.turn_of(task), task.id) for task in due), reverse=True)
 
     def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
-        """Queue the pending groups that may get room; return the nodes that have freed some."""
+        """Queue the pending groups that may get room; return the nodes with newly freed room."""
         freed, freed_end = self._freed_nodes(), self.freed.end
         # Without freed room no node can begin to pass, and the verdicts are updated afterwards.
         for pending in self.pending.values() if freed or is_repeated or self.fewer_tasks else ():
@@ -219,7 +223,7 @@ class Scheduler(Contention):
                 self.make_due(keeper)
         for info in freed if self.preassigned else ():
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
-        depends_on_neighbours = (one.shape.needs.party for one in self.due.values())
+        depends_on_neighbours = (due_group.shape.needs.party for due_group in self.due.values())
         if self.on_neighbours and (self.preassigned_due or any(depends_on_neighbours)):
             self._wake_neighbours()
         self._enqueue()
@@ -252,24 +256,28 @@ class Scheduler(Contention):
         )
 
     def _wake_after_jobs(self) -> None:
-        """Queue the groups that the ends of jobs concern, and lift only their reservations.
+        """Queue the groups that are affected by ended job tasks, and lift only their reservations.
 
-        An expected end changes no reservation by itself. So nothing changes for the groups before
-        the first one that is due anyway, or that can start a task now.
+        An expected end changes no reservation by itself. So only the groups from the first affected
+        group onwards are queued. A group is affected if it is due anyway, or can start a task now.
         """
         freed = [self.node_at(index) for index in self.freed.since(self._seen) or ()]
-        concerned = [*self.due.values(), *(one for info in freed for one in self._may_start(info))]
-        if not concerned:
+        affected = [*self.due.values(), *(g for info in freed for g in self._may_start(info))]
+        if not affected:
             self._seen = self.freed.end
             self.fewer_tasks.clear()
             return
-        first = min(concerned, key=attrgetter("turn"))
+        first = min(affected, key=attrgetter("turn"))
         turn, reservations = first.turn, self.reservations
-        for group in [one for one in self.groups.values() if one.turn >= turn]:
+        for group in [g for g in self.groups.values() if g.turn >= turn]:
             task_ids: Iterable[str] = group.tasks
             if group is first and group.keeps_reservations and group.key not in self.due:
                 placeholders = (task for info in freed for task in info.tasks.values())
-                task_ids = [one.replaces for one in placeholders if is_reservation(one)]
+                task_ids = [
+                    placeholder.replaces
+                    for placeholder in placeholders
+                    if is_reservation(placeholder)
+                ]
             reservations.lift(id for id in task_ids if id in group.tasks)
             self.make_due(group)
         self._wake_pending(is_repeated=False)
@@ -278,9 +286,11 @@ class Scheduler(Contention):
 
     def _may_start(self, info: NodeInfo) -> Iterator[TaskGroup]:
         """Yield the first group of each pending shape that fits on a node, beside the reservations
-        that bind it."""
+        of the tasks that are ahead of it in the queue."""
         reserved = filter(is_reservation, info.tasks.values())
-        turns = {one.id: self.turn_of(self.reservations.owners[one.replaces]) for one in reserved}
+        turns = {
+            task.id: self.turn_of(self.reservations.owners[task.replaces]) for task in reserved
+        }
         for shape, pending in self.pending.items():
             if shape.admits(info):
                 first = min(pending.groups.values(), key=attrgetter("turn"))
@@ -304,7 +314,8 @@ class Scheduler(Contention):
         return any(backfill.may_gain_room(info, shape) for info in freed)
 
     def _must_lift(self, freed: Sequence[NodeInfo]) -> bool:
-        """Return whether the reservations may change, or a task is due that they do not bind."""
+        """Return whether the reservations may change, or a due task is ahead of one of their owners
+        in the queue."""
         last = self._last_reserved
         if last is None or self.reservations.must_renew or (self.queue and self.queue[-1] <= last):
             return True
@@ -313,8 +324,9 @@ class Scheduler(Contention):
         return any(is_reservation(task) for info in freed for task in info.tasks.values())
 
     def _wake_neighbours(self) -> None:
-        """Queue the pending groups that a due one may let fit. They then have their turn by their
-        age, as in a new scheduler, and not after all younger ones."""
+        """Queue the pending groups that may fit once a due group is placed as their neighbour. They
+        are then served in the order of their age, as in a new scheduler, and not after all younger
+        groups."""
         for shape, pending in self.pending.items():
             if shape.needs.party is not None:
                 for group in pending.groups.values():
@@ -362,7 +374,7 @@ class Scheduler(Contention):
             self.fresh.clear()
 
     def _rival_of(self, group: TaskGroup) -> Turn | None:
-        """Return the next turn of another group."""
+        """Return the next turn in the queue that belongs to another group."""
         queue = self.queue
         while queue and (queue[-1][3] == group.key or queue[-1][3] not in self.due):
             queue.pop()
@@ -376,13 +388,14 @@ class Scheduler(Contention):
         for pending in self.pending.values():
             verdicts = pending.verdicts
             if self.reservations.owners and verdicts.position != self.altered.end:
-                # The reason of a gang also depends on what others leave of its own room.
-                pending.stale |= any(one.policy.is_gang for one in pending.groups.values())
+                # The reason of a gang also depends on how much of its set-aside room other tasks
+                # leave free.
+                pending.stale |= any(g.policy.is_gang for g in pending.groups.values())
             changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
                 # A task placed just now may let them fit. A gang also waits if some nodes pass.
-                others = [one for one in pending.groups.values() if not one.policy.is_gang]
+                others = [g for g in pending.groups.values() if not g.policy.is_gang]
                 for group in others:
                     self.make_due(group)
                 if len(others) == len(pending.groups):
@@ -391,7 +404,7 @@ class Scheduler(Contention):
             if not changed and not pending.stale:
                 continue
             pending.stale = False
-            common = ""  # the reason of the groups that have nothing but their shape in it
+            common = ""  # shared by the groups whose reason depends only on the shape
             for group in pending.groups.values():
                 if self.filters or not self._is_plain(group):
                     text = self.reason(group, verdicts)
@@ -413,7 +426,7 @@ class Scheduler(Contention):
 
     def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
         """Return copies of the nodes on which room is set aside for a group, as if that room were
-        free, by index. It is not what keeps the group waiting."""
+        free, by index. A group's own room must not appear as a reason why it waits."""
         reservations, node_ids = self.reservations, dict[str, None]()
         for task_id in group.tasks if reservations.owners else ():
             if (room := reservations.kept.get(task_id)) is not None:

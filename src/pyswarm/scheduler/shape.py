@@ -2,8 +2,9 @@
 
 The tasks of thousands of services share few shapes, since most reserve nothing and have no
 constraints. So results are cached by shape: which classes of nodes fit, the ranking of the nodes
-that fit, and, if none fits, why. Two tasks have the same shape if every filter, except the limit of
-replicas per node, answers alike for both.
+that fit, and the reason if no node fits. Two tasks have the same shape if every filter, except the
+limit of replicas per node, gives the same answer for both. Node classes are defined in
+:mod:`~pyswarm.scheduler.node`.
 """
 
 from __future__ import annotations
@@ -68,8 +69,8 @@ class Needs:
     generic: tuple[GenericResource, ...] = ()
     ports: tuple[Port, ...] = ()
     party: ConstrainedService | None = None
-    """The task's service, if it is a party to a constraint on neighbours: it has one, or another
-    service's constraint names it."""
+    """The task's service, if it is involved in a constraint on neighbours: either it has such a
+    constraint, or another service's constraint names it."""
     tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
 
 
@@ -82,12 +83,12 @@ _NO_PLACEMENT, _NO_RESOURCES = TaskSpec().placement, TaskSpec().resources
 def network_needs(network: Network) -> tuple[PluginNeed, ...]:
     """Return what a node must have for tasks on this network."""
     driver = network.driver_state.get("name", "") or network.spec.driver
-    found = [PluginNeed("Network", driver, driver in BUILT_IN_NETWORKS)] if driver else []
-    return (*found, TUNNELS) if network.is_encrypted and not network.spec.ingress else tuple(found)
+    needs = [PluginNeed("Network", driver, driver in BUILT_IN_NETWORKS)] if driver else []
+    return (*needs, TUNNELS) if network.is_encrypted and not network.spec.ingress else tuple(needs)
 
 
 def needs_of(task: Task, drivers: Mapping[str, tuple[PluginNeed, ...]]) -> Needs:
-    """Return the needs of ``task``; ``drivers`` maps network ids to theirs."""
+    """Return the needs of ``task``; ``drivers`` has the plugins that each network id requires."""
     spec = task.spec
     placement, resources = spec.placement, spec.resources
     reserved, container = resources.reservations, spec.container
@@ -157,7 +158,7 @@ def has_plugin(node: Node, need: PluginNeed) -> bool:
         labels = description.engine_labels if description is not None else {}
         return labels.get(OVERLAY_LABEL) != "kernel" or TUNNEL_LABEL in labels
     if description is None or not (description.plugins or description.engine_version):
-        return True  # it has not described an engine that could lack one
+        return True  # a node that reports no engine is assumed to have every plugin
     names = [plugin.name for plugin in description.plugins if plugin.type == need.type]
     if not names and need.lenient:
         return True
@@ -205,16 +206,16 @@ class Shape:
             needs.nano_cpus or needs.memory_bytes or needs.generic or needs.ports or needs.party
         )
         """Whether placing a task on a node can make it unfit for this shape."""
-        self.classes: dict[int, int] = {}
+        self.classes: dict[int, int] = {}  # the cached results of `class_fit`, by class id
         self.tests: tuple[tuple[int, NodeTest], ...] | None = None
         """The tests of the built-in filters that concern this shape; see ``first_rejection``."""
 
     def class_fit(self, info: NodeInfo) -> int:
         """Return the verdict on the node's class: FITS, or the bits of what it lacks."""
-        found = self.classes.get(info.class_id)
-        if found is None:
-            found = self.classes[info.class_id] = self._judge(info.node)
-        return found
+        verdict = self.classes.get(info.class_id)
+        if verdict is None:
+            verdict = self.classes[info.class_id] = self._judge(info.node)
+        return verdict
 
     def _judge(self, node: Node) -> int:
         lacks = FITS
@@ -278,7 +279,7 @@ class Shape:
         return not taken or not any(port in taken for port in self.needs.ports)
 
     def neighbours_fit(self, info: NodeInfo) -> bool:
-        """Return whether the task may be placed beside those on the node."""
+        """Return whether the task may be placed beside the tasks on the node."""
         return self.party is None or self.party.fits(info.node, info.tasks.values())
 
     def fits(self, info: NodeInfo) -> bool:
@@ -304,7 +305,7 @@ class Level:
 
 
 def level_of(preference: Preference) -> Level | None:
-    """Return the level of a preference; None for one that Swarm does not know and ignores."""
+    """Return the level of a preference; None if it has a form that Swarm ignores."""
     text = preference.spread
     for prefix, engine in (("node.labels.", False), ("engine.labels.", True)):
         if len(text) > len(prefix) and fold(text[: len(prefix)]) == prefix:
@@ -319,7 +320,8 @@ def levels_of(preferences: tuple[Preference, ...]) -> tuple[Level, ...]:
 
 
 def direct_key(constraint: Constraint) -> tuple[str, str] | None:
-    """Return the index key that finds all nodes that can match; None if there is none."""
+    """Return the key in ``ClusterState.named`` under which all nodes that can match a constraint
+    are listed, or None if the constraint cannot be looked up."""
     if not constraint.equal or not constraint.is_swarms:
         return None
     if constraint.folded_key == "node.ip":

@@ -3,8 +3,8 @@
 This state is kept up to date from changes and contains no placement decisions. It has the free
 resources of each node, the number of each service's active tasks on each node, the waiting tasks,
 and recent failures. Two change logs list nodes by index. ``freed`` has nodes that may now rank
-better, or fit where they did not. ``altered`` has nodes that changed, or whose tasks hold other
-resources: a filter's answer can have changed only for them.
+better, or fit where they did not. ``altered`` has nodes that changed, or on which the reserved
+resources changed; a filter's answer can have changed only for these nodes.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class ClusterState:
         self.groups: dict[GroupKey, TaskGroup] = {}
         self.due: dict[GroupKey, TaskGroup] = {}  # the groups that need a decision
         self.fresh: list[TaskGroup] = []
-        """Groups that became due, or older, since the queue was last sorted."""
+        """Groups that became due, or gained an older task, since the queue was last sorted."""
         self.preassigned: dict[str, Task] = {}
         """Tasks that were created for a node and wait to be confirmed there."""
         self.preassigned_by_node: dict[str, dict[str, None]] = {}
@@ -89,8 +89,8 @@ class ClusterState:
         self.freed: ChangeLog = ChangeLog()
         self.altered: ChangeLog = ChangeLog()
         self.fewer_tasks: dict[str, list[int]] = {}
-        """By service, the nodes that lost tasks of it since the last decision. Tasks that a limit
-        of replicas per node kept off these nodes may now fit."""
+        """For each service, the nodes that lost tasks of that service since the last decision.
+        Tasks that a limit of replicas per node kept off these nodes may now fit."""
         self.policies: dict[str, Policy] = {}  # only of the services that have any
         self.lowest_priority: int = 0
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
@@ -104,8 +104,10 @@ class ClusterState:
         self.ended_jobs: list[str] = []
         """The service of each task in ``jobs`` that has left its node since the last decision."""
         self.latest_arrival: float = -inf
-        """The latest time at which a slot that holds room asked for it, not counting jobs."""
-        self._priorities: Counter[int] = Counter()  # the services with each priority but 0
+        """The latest time at which any slot that has held room was first queued, not counting
+        jobs."""
+        # The number of services with each non-zero priority.
+        self._priorities: Counter[int] = Counter()
         self._changed_policies: dict[str, None] = {}  # services whose groups may be out of date
 
     # Services
@@ -145,7 +147,7 @@ class ClusterState:
             return
         if self.waiting or self.preassigned:
             self._changed_policies[service_id] = None
-        if old[0] != policy:  # this may change whom other services can preempt
+        if old[0] != policy:  # this may change which tasks other services can preempt
             for task in self.room_holders_of(service_id):
                 self.touch_freed(self.by_id[task.node_id])
 
@@ -178,13 +180,16 @@ class ClusterState:
         """Return the tasks of a service that are on a node and should run, by slot."""
         infos = (self.nodes[index] for index in self.services.get(service_id, ()))
         tasks = (task for info in infos if info is not None for task in info.tasks.values())
-        own = (one for one in tasks if one.service_id == service_id)
-        return sorted((t for t in own if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id))
+        of_service = (task for task in tasks if task.service_id == service_id)
+        return sorted(
+            (t for t in of_service if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id)
+        )
 
     def room_holders_of(self, service_id: str) -> list[Task]:
-        """Return the active tasks of a service, and whatever keeps room for its slots."""
-        found = {task.id: task for task in self.active_tasks_of(service_id)}
-        return list((found | self.reservations.holders_of_kept_room(service_id)).values())
+        """Return the active tasks of a service, and the placeholders and stopping tasks that keep
+        room for its slots."""
+        active = {task.id: task for task in self.active_tasks_of(service_id)}
+        return list((active | self.reservations.holders_of_kept_room(service_id)).values())
 
     def counts_of(self, service_id: str) -> dict[int, int]:
         """Return the number of a service's active tasks by node index."""
@@ -256,7 +261,8 @@ class ClusterState:
         self._regroup_sticky()
 
     def _regroup_sticky(self) -> None:
-        """A sticky slot waits for its node only while that node is in the swarm."""
+        """Regroup the sticky services after a node was added or removed, because a sticky slot
+        waits for its node only while that node is in the swarm."""
         for service_id in self.slot_nodes if self.waiting else ():
             self.regroup(service_id)
 
@@ -304,14 +310,14 @@ class ClusterState:
         self.freed.trim(len(self.by_id))
 
     def touch_altered(self, info: NodeInfo) -> None:
-        """Note that a node changed, or that its tasks hold other resources."""
+        """Note that a node changed, or that the resources reserved on it changed."""
         self.altered.append(info.index)
         self.altered.trim(len(self.by_id))
         if self.preassigned_by_node:
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
 
     def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
-        """Note that other room is set aside on a node."""
+        """Note that the room that is set aside on a node has changed."""
         self.altered.append(info.index)
         self.altered.trim(len(self.by_id))
         if is_freed:
@@ -407,6 +413,7 @@ class ClusterState:
         )
 
     def track(self, task: Task) -> None:
+        """Record an assigned task, and count it on its node if that node is known."""
         info = self.by_id.get(task.node_id)
         self.tasks[task.id] = task
         if info is None:
@@ -427,6 +434,7 @@ class ClusterState:
             self._uncount(info, task)
 
     def count(self, info: NodeInfo, task: Task) -> None:
+        """Add a task to a node, and update the counters and change logs."""
         if info.add(task):
             self.touch_altered(info)
             if is_job(task):
@@ -463,7 +471,8 @@ class ClusterState:
         self.touch_freed(info)
 
     def _note_neighbours(self, task: Task) -> None:
-        """Remember a task's constraints on neighbours: they also bind the services they name."""
+        """Remember a task's constraints on neighbours: they also restrict the services that they
+        name."""
         constraints = task.spec.placement.constraints
         if not constraints or constraints in self.on_neighbours or not on_neighbours(constraints):
             return
@@ -510,6 +519,8 @@ class ClusterState:
     # Waiting tasks
 
     def _wait_outside_groups(self, task: Task) -> None:
+        """Record a pending task that belongs to no group: it is preassigned, or is no longer
+        wanted."""
         if task.desired_state > COMPLETE:
             self._leave(task.id)
             if task.desired_state is TaskState.SHUTDOWN:
@@ -554,7 +565,7 @@ class ClusterState:
 
     def regroup(self, service_id: str = "") -> None:
         """Form the groups of one service or of all services again, and make their tasks due."""
-        for group in [one for one in self.groups.values() if service_id in ("", one.key[0])]:
+        for group in [g for g in self.groups.values() if service_id in ("", g.key[0])]:
             self._regroup(group)
         for task in self.preassigned.values():
             if service_id in ("", task.service_id):
@@ -589,7 +600,7 @@ class ClusterState:
         )
 
     def _leave(self, task_id: str) -> None:
-        """Stop treating a task as one that waits for a decision."""
+        """Remove a task from all collections of waiting tasks."""
         self.to_shut_down.pop(task_id, None)
         if task_id in self.waiting:
             self._leave_group(task_id)
@@ -649,12 +660,14 @@ class ClusterState:
 
     def trim_shapes(self, kilobytes_max: int) -> bool:
         """Forget the constraints on neighbours that no task has any more, and the shapes that no
-        task waits with, once enough have accumulated. Return whether shapes were forgotten."""
+        waiting task has, once enough have accumulated. Return whether shapes were forgotten."""
         if len(self.on_neighbours) > 2 * self._neighbours_kept + NEIGHBOURS_SLACK:
             tasks = [*self.tasks.values(), *self.preassigned.values()]
             tasks += [group.task for group in self.groups.values()]
             used = dict.fromkeys(task.spec.placement.constraints for task in tasks)
-            self.on_neighbours = {one: None for one in self.on_neighbours if one in used}
+            self.on_neighbours = {
+                constraints: None for constraints in self.on_neighbours if constraints in used
+            }
             self._neighbours_kept = len(self.on_neighbours)
         if self._shapes_size <= kilobytes_max:
             return False
@@ -664,9 +677,9 @@ class ClusterState:
 
     def _with_policy(self, task: Task, needs: Needs) -> Needs:
         """Add the service's tolerations, and the node to which a sticky slot must return."""
-        homes = self.slot_nodes.get(task.service_id, ())
-        home = homes[task.slot - 1] if 0 < task.slot <= len(homes) else ""
-        pinned = (f"node.id=={home}",) if home in self.by_id else ()
+        slot_nodes = self.slot_nodes.get(task.service_id, ())
+        node_id = slot_nodes[task.slot - 1] if 0 < task.slot <= len(slot_nodes) else ""
+        pinned = (f"node.id=={node_id}",) if node_id in self.by_id else ()
         tolerations = self.policies[task.service_id].tolerations
         if not pinned and not tolerations:
             return needs

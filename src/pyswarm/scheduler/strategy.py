@@ -1,7 +1,7 @@
 """Strategies: they rank the nodes that can take a task.
 
-``spread``, the default, is Swarm's: fewest tasks of the service first, then fewest tasks. It has
-its own structures (:mod:`~pyswarm.scheduler.pools`) and never looks at all nodes. Any other
+``spread``, the default, is Swarm's: fewest tasks of the service first, then fewest tasks. It uses
+dedicated data structures (:mod:`~pyswarm.scheduler.pools`) and never looks at all nodes. Any other
 strategy is an object with a name and a score, such as ``binpack`` or::
 
     class Newest:
@@ -14,8 +14,8 @@ strategy is an object with a name and a score, such as ``binpack`` or::
     plan(nodes, services, strategy=Newest())
 
 ``by_shape`` promises that a score depends only on the node and on what the task needs
-(``group.shape``), not on its service. The nodes are then kept in order for each shape, and only
-those whose load changed are scored again. Without the promise, every node that fits is scored once
+(``group.shape``), not on its service. The nodes are then kept in order for each shape, and only the
+nodes whose load changed are scored again. Without the promise, every node that fits is scored once
 for each group, and again after it gets a task. The same happens with affinities, with filters that
 read a node's load, and with placement preferences, which come first: the strategy then ranks the
 nodes within a branch.
@@ -77,7 +77,7 @@ class Spread:
 class BinPack:
     """Fills one node after another: the smallest free share of CPU and memory is best.
 
-    Nodes that report neither count as full, so among them the one with most tasks is chosen.
+    Nodes that report neither count as full, so among them the node with the most tasks is chosen.
     """
 
     name = "binpack"
@@ -97,13 +97,13 @@ class LeastFragmentation:
     """Packs tasks so that what remains free on each node can still be used.
 
     A free GPU is *stranded* if its node lacks the CPUs or memory that a task would need with it.
-    What tasks need for each unit of a generic resource is the average of those that hold one. Until
-    there are any, it is the proportion that the node offers. In this order, the best node is where
-    the task:
+    The CPUs and memory needed per unit of a generic resource are averaged over the tasks that hold
+    that resource. Until there are such tasks, the proportion that the node offers is used. The
+    criteria follow in order of precedence. The best node is where the task:
 
     1. strands the least of the generic resources, or makes the most of them usable again;
-    2. leaves *scarce* units free: those that the constraints of placed tasks require more than
-       others, such as the GPUs of a popular model;
+    2. leaves *scarce* units free: units for which the constraints of placed tasks create
+       above-average demand, such as the GPUs of a popular model;
     3. fits into a unit that is partly used already;
     4. leaves the least of the generic resources free;
     5. leaves the free CPUs and the free memory closest to the same proportion of the node;
@@ -120,7 +120,7 @@ class LeastFragmentation:
         cpus_left, memory_left = cpus - needs.nano_cpus, memory - needs.memory_bytes
         all_cpus, all_memory = offer.nano_cpus, offer.memory_bytes
         stranded = generic_left = 0.0
-        opened = 0
+        newly_split = 0
         for kind, units in node.units.items():
             free = left = units.whole * UNIT + sum(units.remainders)
             if free <= 0:
@@ -128,7 +128,7 @@ class LeastFragmentation:
             for need in needs.generic:
                 if need.kind == kind:
                     left -= need.thousandths or need.count * UNIT
-                    opened += need.thousandths > (units.remainders or (0,))[-1]
+                    newly_split += need.thousandths > (units.remainders or (0,))[-1]
             if kind in typical:
                 size, per_cpus, per_memory = typical[kind]
             else:
@@ -156,7 +156,7 @@ class LeastFragmentation:
         return (
             stranded,
             is_scarce,
-            opened,
+            newly_split,
             generic_left,
             imbalance,
             share_left,
@@ -175,11 +175,11 @@ class Weighted:
         self._parts = [(strategy_of(strategy), weight) for strategy, weight in parts]
         if not parts or not all(isinstance(w, int | float) and isfinite(w) for _, w in parts):
             raise InvalidArgument("Weighted needs pairs of a strategy and a finite number")
-        self.name: str = " + ".join(f"{weight:g} × {one.name}" for one, weight in self._parts)
-        self.by_shape: bool = all(getattr(one, "by_shape", False) for one, _ in self._parts)
+        self.name: str = " + ".join(f"{weight:g} × {part.name}" for part, weight in self._parts)
+        self.by_shape: bool = all(getattr(part, "by_shape", False) for part, _ in self._parts)
 
     def score(self, node: NodeInfo, group: TaskGroup) -> Score:
-        scores = [(as_score(one.score(node, group)), weight) for one, weight in self._parts]
+        scores = [(as_score(part.score(node, group)), weight) for part, weight in self._parts]
         total = sum(score[0] * weight for score, weight in scores)
         return (total, *(number for score, _ in scores for number in score[1:]))
 
@@ -193,7 +193,7 @@ STRATEGIES: dict[str, Strategy] = {
 
 
 def as_score(result: Score | float) -> Score:
-    """Return a strategy's result as a tuple; a single number is accepted in place of one."""
+    """Return a strategy's result as a tuple; a single number is accepted in place of a tuple."""
     return tuple(result) if isinstance(result, tuple | list) else (result,)
 
 
@@ -235,7 +235,7 @@ class ScoredPool:
         self.equivalents: EquivalentNodes | None = equivalents
 
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
-        """Score the nodes that changed again, or all nodes if entries were dropped."""
+        """Score the nodes that changed again, or all nodes if the log was trimmed."""
         if self.equivalents is not None:
             self.equivalents.catch_up(self.nodes, changes)
             changes = self.equivalents.changes
@@ -283,13 +283,13 @@ class ScoredPool:
         return heappop(self.heap)
 
     def put_back(self, entries: Iterable[tuple[Score, int]]) -> None:
-        """Return entries that were set aside."""
+        """Put entries that were set aside back on the heap."""
         for entry in entries:
             heappush(self.heap, entry)
 
 
 class Leaf:
-    """The nodes of one branch, best first, with the number of tasks at each level above them."""
+    """The nodes of one innermost branch, as a heap, with the path of branches that leads to it."""
 
     __slots__ = ("path", "heap")
 

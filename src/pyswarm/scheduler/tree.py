@@ -2,17 +2,19 @@
 
 The first preference divides the nodes into branches, the next divides each of these, and so on.
 Within a leaf, nodes are ranked as usual. Each branch counts the service's tasks on *all* its nodes,
-even those that take no more. A task goes down the tree, at each level to the branch with the fewest
-tasks, and to the best node of the leaf. A branch in which no node can take a task is skipped, so
-its share goes to the others. Nodes without the label form the branch of the empty value.
+even on nodes that can take no more tasks. A task goes down the tree, at each level to the branch
+with the fewest tasks, and to the best node of the leaf. A branch in which no node can take a task
+is skipped, so its share goes to the others. Nodes without the label form the branch of the empty
+value.
 
-Placing tasks one by one levels the branches: no branch gets a task while another that could take it
-has fewer. A group that is large enough to level all branches ends as in SwarmKit, which divides the
-whole group at once. With a smaller one, SwarmKit fills branches in the arbitrary order of a map.
+Placing tasks one by one evens out the branches: no branch gets a task while another branch that
+could take it has fewer. A group that is large enough to even out all branches gets the same result
+as in SwarmKit, which divides the whole group at once. With a smaller group, SwarmKit fills branches
+in the arbitrary order of a map.
 
 Ties between branches are decided by the next level, then by the rank of their best nodes: the order
 is that of the tuples (tasks of branch, tasks of branch below, …, rank of node). As in pools, keys
-that grew are corrected at the top of a heap, and smaller ones are added.
+that grew are corrected at the top of a heap, and keys that shrank are added as new entries.
 """
 
 from __future__ import annotations
@@ -53,10 +55,10 @@ class Branch:
             if below is None:
                 heappop(heap)  # refresh() adds it when a node fits again
                 continue
-            now = (child.tasks, *below)
-            if now == key:
-                return now
-            heapreplace(heap, (now, order, child))
+            current = (child.tasks, *below)
+            if current == key:
+                return current
+            heapreplace(heap, (current, order, child))
         return None
 
     def offer(self, child: Branch) -> None:
@@ -122,39 +124,39 @@ class Tree:
         self.paths = {}
         self.position, self.layout = position, layout
         self.members = len(admitted)
-        below: dict[int, list[NodeInfo]] = {}
+        by_leaf: dict[int, list[NodeInfo]] = {}
         for info in admitted:
             leaf = self.path(info)[-1]
-            below.setdefault(leaf.order, []).append(info)
+            by_leaf.setdefault(leaf.order, []).append(info)
         for index, count in self.counts.items():
-            found = self.nodes[index]
-            if found is not None and count:
-                for branch in self.path(found):
+            counted = self.nodes[index]
+            if counted is not None and count:
+                for branch in self.path(counted):
                     branch.tasks += count
-        self._fill_branch(self.root, below)
+        self._fill_branch(self.root, by_leaf)
 
-    def _fill_branch(self, branch: Branch, below: dict[int, list[NodeInfo]]) -> None:
+    def _fill_branch(self, branch: Branch, by_leaf: dict[int, list[NodeInfo]]) -> None:
         if branch.pool is not None:
-            branch.pool.fill_with(below.get(branch.order, []))
+            branch.pool.fill_with(by_leaf.get(branch.order, []))
             return
         for child in branch.children.values():
-            self._fill_branch(child, below)
+            self._fill_branch(child, by_leaf)
         branch.sort()
 
     def path(self, info: NodeInfo) -> list[Branch]:
         """Return the branches from the first level to the leaf that ``info`` is in."""
-        found = self.paths.get(info.index)
-        if found is None:
-            found, branch = [], self.root
+        branches = self.paths.get(info.index)
+        if branches is None:
+            branches, branch = [], self.root
             for depth, level in enumerate(self.levels, 1):
                 value = level.value(info.node)
                 child = branch.children.get(value)
                 if child is None:
                     child = self._grow(branch, value, depth == len(self.levels))
-                found.append(child)
+                branches.append(child)
                 branch = child
-            self.paths[info.index] = found
-        return found
+            self.paths[info.index] = branches
+        return branches
 
     def _grow(self, branch: Branch, value: str, leaf: bool) -> Branch:
         pool = None
@@ -174,7 +176,7 @@ class Tree:
                 branch.tasks += delta
 
     def catch_up(self, changes: ChangeLog, layout: int) -> bool:
-        """Apply the logged changes; False if the tree must be rebuilt."""
+        """Apply the logged changes. Return False if the tree must be rebuilt."""
         if self.layout != layout:
             return False
         changed = changes.since(self.position)
@@ -189,7 +191,7 @@ class Tree:
         """Add a node that may rank better or fit again, with all branches above it."""
         info = self.nodes[index]
         if info is None:
-            return  # the node is gone or moved: the tree will be rebuilt
+            return  # the node was removed, so the tree will be rebuilt
         path = self.path(info)
         pool = path[-1].pool
         assert pool is not None

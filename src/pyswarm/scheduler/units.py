@@ -5,7 +5,7 @@ holds whole units or a share of one unit. A share goes to the fullest unit that 
 which keeps as many units as possible whole.
 
 A task may hold counted units without their names: an earlier release assigned it, or the node has
-too many units to name. It then reduces the number of free units, without holding a particular one.
+too many units to name. It then reduces the number of free units, without holding a particular unit.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Units:
         return self.whole > 0 or (bool(self.remainders) and need.thousandths <= self.remainders[-1])
 
     def claim(self, need: GenericResource) -> GenericResource:
-        """Choose the units for a reservation that there is room for."""
+        """Choose the units for a reservation. The caller must have checked that it fits."""
         if need.thousandths:
             shared = ((free, name) for free, name in self._shared() if free >= need.thousandths)
             name = best[1] if (best := min(shared, default=None)) else next(self._unused())
@@ -121,12 +121,12 @@ def offered_resources(resources: Resources) -> dict[str, Free]:
     """Return a node's generic resources by kind."""
     free: dict[str, Free] = {}
     for resource in resources.generic:
-        have = free.get(resource.kind)
+        known = free.get(resource.kind)
         if resource.names:
-            names = have if isinstance(have, tuple) else ()
+            names = known if isinstance(known, tuple) else ()
             free[resource.kind] = tuple(dict.fromkeys(names + resource.names))
-        elif not isinstance(have, tuple):
-            free[resource.kind] = (have or 0) + resource.count
+        elif not isinstance(known, tuple):
+            free[resource.kind] = (known or 0) + resource.count
     return free
 
 

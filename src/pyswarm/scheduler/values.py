@@ -18,15 +18,15 @@ IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IPNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 Version = tuple[tuple[int, ...], bool]
-"""The numbers of a version without zeros at the end, and False for a pre-release."""
+"""The numbers of a version without trailing zeros, and whether it is a final release."""
 
 ORDERS: dict[str, Callable[[Version, Version], bool]] = {"<=": le, ">=": ge, "<": lt, ">": gt}
-"""The operators that compare numbers and versions; the longer ones first."""
+"""The operators that compare numbers and versions; two-character operators come first."""
 
 # The numbers may be followed by the suffix of a build or distribution ("-21-amd64"), or by a word
 # that marks a pre-release.
 VERSION_PATTERN = re.compile(r"v?(-?\d+(?:\.\d+)*)(?:[-+~_.]?([a-z]+)[-.]?\d*.*|[-+~_].*)?", re.I)
-EARLY = ("a", "alpha", "b", "beta", "c", "dev", "m", "pre", "preview", "rc")
+EARLY = ("a", "alpha", "b", "beta", "c", "dev", "m", "pre", "preview", "rc")  # pre-release markers
 SUFFIX_SIGNS = "-+~_."
 
 
@@ -38,7 +38,7 @@ def fold(text: str) -> str:
 
 @string_cache(PARSED_MAX)
 def parse_ip(text: str) -> IPAddress | None:
-    """Parse an IP address; None if invalid. An IPv4-mapped IPv6 address becomes the IPv4 one."""
+    """Parse an IP address; None if invalid. An IPv4-mapped IPv6 address is converted to IPv4."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -64,17 +64,17 @@ def parse_version(text: str) -> Version | None:
     Dotted numbers compare part by part, as versions do: 5.10 comes after 5.9. ``1.2-rc1`` comes
     before 1.2, and ``5.10.0-21-amd64`` counts as 5.10.
     """
-    found = VERSION_PATTERN.fullmatch(text.strip())
-    if found is None:
+    match = VERSION_PATTERN.fullmatch(text.strip())
+    if match is None:
         return None
-    numbers, word = found[1], (found[2] or "").lower()
-    is_early = word in EARLY
-    if word and not is_early and text.strip()[found.end(1)] not in SUFFIX_SIGNS:
+    numbers, word = match[1], (match[2] or "").lower()
+    is_prerelease = word in EARLY
+    if word and not is_prerelease and text.strip()[match.end(1)] not in SUFFIX_SIGNS:
         return None  # "16g" is an amount, not a version
     parts = [int(part) for part in numbers.split(".")]
     while len(parts) > 1 and not parts[-1]:
         parts.pop()
-    return tuple(parts), not is_early
+    return tuple(parts), not is_prerelease
 
 
 class ValueTest(Protocol):
@@ -102,7 +102,7 @@ def _pattern(values: Sequence[str]) -> re.Pattern[str]:
 
 
 def _expression(value: str) -> str:
-    """Return a regular expression for the value. What is between two stars is matched at its first
+    """Return a regular expression for the value. The text between two stars is matched at its first
     occurrence, without backtracking: otherwise the time would grow exponentially with the number of
     stars."""
     first, *rest = map(re.escape, fold(value).split("*"))
@@ -140,13 +140,13 @@ class OrderTest:
     value: str
 
     def holds(self, actual: str) -> bool:
-        have, wanted = parse_version(actual), parse_version(self.value)
-        return have is not None and wanted is not None and ORDERS[self.operator](have, wanted)
+        version, wanted = parse_version(actual), parse_version(self.value)
+        return version is not None and wanted is not None and ORDERS[self.operator](version, wanted)
 
 
 @attrs.frozen
 class ExistsTest:
-    """Passes every value, even an empty one; the constraint itself checks that there is one."""
+    """Passes every value, even an empty one; the constraint itself checks that a value exists."""
 
     def holds(self, actual: str) -> bool:
         return True

@@ -1,9 +1,12 @@
-"""The filters' verdicts on all nodes for one shape, updated node by node.
+"""Tracks, for tasks with the same needs, which built-in filter rejects each node.
 
-They are kept only for the shapes of pending tasks: the first filter that rejects each node, and the
-number of nodes that each filter rejects. When a node changes, only its verdict is computed again.
-The limit of replicas per node belongs to the service, not to the shape: nodes that only this limit
-rejects pass here.
+Such tasks have the same *shape* (:mod:`~pyswarm.scheduler.shape`). The *verdict* on a node is the
+index in ``FILTERS`` of the first filter that rejects it, or ``PASSES``. Verdicts are kept only for
+the shapes of pending tasks, together with the number of nodes that each filter rejects, from which
+the tasks' reason is written. When a node changes, only its verdict is computed again.
+
+The limit of replicas per node belongs to the service, not to the shape, so a node that only this
+limit rejects passes here.
 """
 
 from __future__ import annotations
@@ -17,17 +20,18 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Shape
 
 READY, RESOURCES = 0, 1  # indexes in FILTERS
-PASSES = len(FILTERS)
+PASSES = len(FILTERS)  # the verdict if no filter rejects a node: one past the last index
 REPLICAS = PASSES - 1  # the index of the one built-in filter that depends on the service
 
 
 def first_rejection(info: NodeInfo, shape: Shape) -> int:
-    """Return the index in :data:`FILTERS` of the first filter that rejects the node; or PASSES."""
+    """Return the index in :data:`FILTERS` of the first filter that rejects the node, or ``PASSES``
+    if no filter does."""
     if shape.tests is None:
         shape.tests = tuple(
             (index, test)
-            for index, one in enumerate(FILTERS)
-            if isinstance(one, ShapeFilter) and (test := one.test_for(shape)) is not None
+            for index, rule in enumerate(FILTERS)
+            if isinstance(rule, ShapeFilter) and (test := rule.test_for(shape)) is not None
         )
     for index, test in shape.tests:
         if not test(info):
@@ -42,17 +46,20 @@ class Verdicts:
 
     def __init__(self, shape: Shape) -> None:
         self.shape: Shape = shape
-        self.by_node: dict[int, int] = {}
-        self.counts: list[int] = [0] * (PASSES + 1)
-        self.position: int = -1
-        self._freed = -1
+        self.by_node: dict[int, int] = {}  # verdicts by node index
+        self.counts: list[int] = [0] * (PASSES + 1)  # the number of nodes with each verdict
+        self.position: int = -1  # in the change log `altered`
+        self._freed = -1  # the end of the change log `freed` at the last update
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int) -> bool:
-        """Update the verdicts on nodes that changed; return whether a reason may have changed.
+        """Update the verdicts on the nodes in the change log ``altered``, and return whether the
+        reason of the pending tasks may have changed.
 
-        A reason may change if a verdict differs, or if a passing node has changed, because custom
-        filters then decide. ``freed`` is the end of the log of nodes that may have more room.
+        The reason may change if a verdict differs. It may also change if a passing node has
+        changed, because custom filters then decide. ``freed`` is the current end position of the
+        change log of nodes that may have gained room. If it has not moved since the last update, no
+        node has gained room.
         """
         if self.position == altered.end:
             return False
@@ -65,12 +72,12 @@ class Verdicts:
         if not self.by_node:
             self._judge_all(nodes)
             return True
-        matters = changed is None
+        affects_reason = changed is None
         for index in range(len(nodes)) if changed is None else changed:
             before = self.by_node.get(index)
             self._judge(index, nodes[index])
-            matters = matters or before == PASSES or before != self.by_node.get(index)
-        return matters
+            affects_reason = affects_reason or before == PASSES or before != self.by_node.get(index)
+        return affects_reason
 
     def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> None:
         shape = self.shape
@@ -100,6 +107,8 @@ class Verdicts:
 
 
 def sentence(counts: Sequence[tuple[Filter, int]]) -> str:
-    """Return Swarm's message: the filter with most rejections first, ties in filter order."""
+    """Return the explanation in Docker Swarm's "no suitable node" message, from the number of nodes
+    that each filter rejects. The filter with the most rejections comes first, and ties keep the
+    order of the filters."""
     ordered = sorted((c for c in counts if c[1]), key=lambda count: -count[1])
     return "; ".join(rejecter.explain(number) for rejecter, number in ordered)
