@@ -26,9 +26,10 @@ def is_wildcard(address: str) -> bool:
 
 
 def check_wildcards(addresses: Mapping[str, str]) -> None:
-    """Check ``addresses`` (member → address) for wildcard addresses. Each host looks for such a
-    member on itself, which works only while all members are on one host. So this logs a warning,
-    and raises ``InvalidArgument`` if another member is evidently on another host."""
+    """Check ``addresses`` (member → address) for wildcard addresses. A peer that connects to a
+    wildcard address reaches its own host, which works only while all members are on one host. So
+    this logs a warning, and raises ``InvalidArgument`` if another member is evidently on another
+    host."""
     wildcard_member = next(
         (member_id for member_id, address in addresses.items() if is_wildcard(address)), None
     )
@@ -57,7 +58,8 @@ def is_remote(address: str) -> bool:
 
 def check_change(change: MembershipChange, configuration: Configuration) -> None:
     """Check the address that ``change`` gives a member as its context. Raises ``InvalidArgument``
-    if it has none, and checks the members after the change as :func:`check_wildcards` does."""
+    if the context is not an address, and checks the members after the change as
+    :func:`check_wildcards` does."""
     if not isinstance(change, AddMember | UpdateMember):
         return
     try:
@@ -81,9 +83,9 @@ class MemberAddresses:
     """The members' addresses, from the log. Peers that are not in the log (the leader of a joining
     member, or removed members that still send) report their own addresses.
 
-    At its start, a member may be given another address for a peer than the log has. It tries both:
-    the group may have moved, or the program may still name the founders' first addresses. The
-    address that the peer itself reports takes precedence.
+    At its start, a member may be configured with a peer address that differs from the address in
+    the log. It tries both addresses: the group may have moved, or the program may still name the
+    founders' first addresses. The address that the peer itself reports takes precedence.
     """
 
     __slots__ = ("_configuration", "_given", "_listed", "_replaced", "_reported")
@@ -92,11 +94,12 @@ class MemberAddresses:
         self._given = dict(founders)
         self._reported = dict(founders)
         self._replaced: dict[MemberID, str] = {}
-        """The address in the log of each peer that has moved to its given address."""
+        """For each peer that has moved to its configured address, the outdated address in the
+        log."""
         self._configuration: Configuration | None = None
         self._listed: dict[MemberID | None, str] = {}
-        """The addresses in ``_configuration``, cached: every message needs one, and they rarely
-        change."""
+        """The addresses in ``_configuration``, cached: every message needs an address, and they
+        rarely change."""
 
     def __len__(self) -> int:
         return len(self._reported)
@@ -112,8 +115,8 @@ class MemberAddresses:
             }
         return self._listed.get(id) or (None if id is None else self._reported.get(id))
 
-    def _choose_address(self, id: MemberID, written: str) -> str:
-        return self._given[id] if self._replaced.get(id) == written else written
+    def _choose_address(self, id: MemberID, logged: str) -> str:
+        return self._given[id] if self._replaced.get(id) == logged else logged
 
     def alternative(self, id: MemberID | None, address: str) -> str | None:
         """Return another address to try if ``id`` does not answer at ``address``."""
@@ -121,8 +124,8 @@ class MemberAddresses:
         return given if given != address else None
 
     def advertised(self, id: MemberID, configuration: Configuration, listens: str) -> str:
-        """Return the address that a member listening on a wildcard advertises: the one in the log,
-        or the configured one if it has moved there."""
+        """Return the address that a member listening on a wildcard advertises: its address in the
+        log, or its configured address if it has moved there."""
         listed = self.address_of(id, configuration) or listens
         given = self.alternative(id, listed)
         port = listens.rpartition(":")[2]
@@ -133,20 +136,21 @@ class MemberAddresses:
     def address_changes(
         self, own: MemberID, at: str, configuration: Configuration
     ) -> list[UpdateMember]:
-        """Return the changes that record the members' new addresses in the log. This member,
-        ``advertised``, is reached ``at``."""
+        """Return the changes that record the members' new addresses in the log. ``own`` is this
+        member's id, and ``at`` is the address at which peers reach it."""
         updates = []
         for member in configuration.members:
-            written, given = member.context.decode(errors="replace"), self._given.get(member.id)
-            has_left = self._replaced.get(member.id) == written or (
+            logged, given = member.context.decode(errors="replace"), self._given.get(member.id)
+            has_moved = self._replaced.get(member.id) == logged or (
                 member.id == own and at == given
             )
-            if given is not None and given != written and has_left:
+            if given is not None and given != logged and has_moved:
                 updates.append(UpdateMember(member.id, given.encode()))
         return updates
 
     def confirm(self, id: MemberID, address: str, configuration: Configuration) -> None:
-        """Record that the peer ``id`` was heard, and gives ``address`` as its own."""
+        """Record that a handshake of the peer ``id`` has reported ``address`` as the peer's
+        address."""
         listed = self.address_of(id, configuration)
         if id not in self._listed or listed is None or listed == address:
             return
@@ -156,7 +160,8 @@ class MemberAddresses:
             self._listed[id] = self._replaced.pop(id)
 
     def note(self, id: MemberID, address: object) -> None:
-        """Note the address that a peer gives for itself. Raises ``InvalidArgument``."""
+        """Record the address that a peer reports for itself in a message. Raises
+        ``InvalidArgument``."""
         if not isinstance(address, str):
             raise InvalidArgument("a member's address must be a string: host:port")
         if self._reported.get(id) == address:

@@ -31,12 +31,12 @@ from pyswarm.storage.protocol import Batch, LogStorage, Recovered
 
 @attrs.frozen
 class InitialState:
-    """A member that has not sent anything yet."""
+    """The state of a member after loading its storage, before it has sent any message."""
 
     replica: Replica
     notes: tuple[str, ...]
     unwritten: Batch | None = None
-    """Must be on disk before the replica is driven."""
+    """A batch that must be on disk before the replica is driven."""
 
 
 def load_initial_state(
@@ -49,11 +49,11 @@ def load_initial_state(
     epoch: int,
     forced_at: str | None,
 ) -> InitialState:
-    """Read the disk (blocking) and make the replica. With ``forced_at``, the address of this
-    member, it is the only member of a new group.
+    """Read the disk (blocking) and make the replica. If ``forced_at`` (this member's address) is
+    given, the member becomes the only member of a new group.
 
-    Raises what ``LogStorage.load`` raises, and ``FailedPrecondition`` if there is nothing to make a
-    new group of.
+    Raises what ``LogStorage.load`` raises, and ``FailedPrecondition`` if the storage holds no state
+    from which to force a new group.
     """
     recovered = storage.load()
     unwritten = None
@@ -64,7 +64,7 @@ def load_initial_state(
     if recovered.snapshot is not None:
         try:
             for _ in restore_snapshot(machine, recovered.snapshot.chunks):
-                pass  # nobody waits for this member yet
+                pass  # no peer waits for this member yet, so all slices are restored at once
         except MachineFailed as failure:
             assert failure.__cause__ is not None
             failure.__cause__.add_note(failure.message)

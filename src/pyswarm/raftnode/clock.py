@@ -1,8 +1,8 @@
 """Drives a replica's ticks from trio's clock, with as few wake-ups as possible.
 
 Most ticks of an idle member only advance a counter (``Replica.quiet_ticks``). The clock sleeps
-through those and delivers them in one batch: when the sleep is over, or before something happens
-that depends on the time. An idle group wakes up for its heartbeats alone.
+through such ticks and delivers them in one batch: when the sleep is over, or before something
+happens that depends on the time. An idle group wakes up for its heartbeats alone.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class TickClock:
         self._sleep_scope: trio.CancelScope | None = None
         self._sleep_ticks = 1
         self._time = self._lease_time = trio.current_time
-        self._lease_until = 0.0  # the time of the lease clock that the replica's ticks account for
+        self._lease_until = 0.0  # the lease clock's time up to which ticks have been delivered
         self.now: float = 0.0  # trio's time at the last reading, at most one sleep ago
 
     def start(self) -> None:
@@ -74,19 +74,20 @@ class TickClock:
     def reschedule(self, *, every_tick: bool) -> None:
         """Wake up earlier if a recent input requires it."""
         if self._sleep_ticks > 1:
-            plan = self._ticks_to_sleep(every_tick)
-            if plan < self._sleep_ticks:
-                self._sleep_ticks = plan
+            ticks = self._ticks_to_sleep(every_tick)
+            if ticks < self._sleep_ticks:
+                self._sleep_ticks = ticks
                 if self._sleep_scope is not None:
                     self._sleep_scope.deadline = self._sleep_deadline()
 
     def _ticks_to_sleep(self, every_tick: bool) -> int:
-        """Return after how many ticks to wake. A follower wakes one tick before its timeout: after
-        oversleeping, it still receives what its leader sent meanwhile."""
+        """Return how many ticks to sleep. A follower wakes one tick before its election timeout, so
+        that even if it oversleeps, it receives its leader's pending messages before it times
+        out."""
         if every_tick:
             return 1
-        leads = self._replica.leader == self._replica.id
-        return max(1, self._replica.quiet_ticks() + leads)
+        is_leader = self._replica.leader == self._replica.id
+        return max(1, self._replica.quiet_ticks() + is_leader)
 
     def _sleep_deadline(self) -> float:
         return self._delivered_until + self._sleep_ticks * self._tick_seconds

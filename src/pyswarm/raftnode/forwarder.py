@@ -13,23 +13,24 @@ from pyswarm.raft import Entry, Replica
 from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
-"""The number of results of applied entries that are kept for proposals whose index is not known
-here yet."""
+"""How many results of applied entries are kept, for forwarded proposals that are applied before the
+leader has answered with their index."""
 
 RECENT_ANSWERS = 4096
 """The number of answers to forwarded proposals that are kept, because a transport may duplicate a
 frame."""
 
 UNIQUE_FROM = 1 << 40
-"""Numbers from here on are not used again after a restart. Earlier releases count from 1."""
+"""Request numbers from this value on are unique across restarts, so the leader can detect
+duplicates by them. Earlier releases count from 1 at each start."""
 
 
 class ProposalForwarder:
-    """Both ends of forwarded proposals on one member."""
+    """Sends this member's proposals to the leader, and answers other members' proposals."""
 
     def __init__(self, replica: Replica, peers: Peers) -> None:
         self._replica, self._peers = replica, peers
-        self.waiting: dict[int, Waiter] = {}  # by request
+        self.waiting: dict[int, Waiter] = {}  # by request number
         self._number = UNIQUE_FROM + int.from_bytes(system_entropy(7), "big")
         self._answers: OrderedDict[tuple[str, int], tuple[Any, ...]] = OrderedDict()
         self._recent: dict[int, tuple[int, Any, BaseException | None]] = {}  # by index

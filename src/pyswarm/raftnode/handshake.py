@@ -1,12 +1,12 @@
 """The handshake between members of a Raft group, and the peers that it refuses.
 
 A handshake contains a member's frame version, its id and the id of its disk. Two members exchange
-no other frames before it. Like any frame it may be lost, so it is repeated; meanwhile the last few
-frames for the peer wait.
+no other frames before the handshake. Like any frame it may be lost, so it is repeated; meanwhile
+the last few frames for the peer are queued.
 
 - A peer of *another version* is refused. It learns our version, so that both sides can report the
   cause. The first two fields of a handshake are the same in all versions.
-- A member with *another disk* than before has forgotten its votes and acknowledgements: it may vote
+- A member whose *disk was replaced* has forgotten its votes and acknowledgements: it may vote
   twice in a term, or deny what it has acknowledged. Members that know its former disk refuse it and
   tell it so; then it stops. The replicas themselves detect an older copy of the same disk, and a
   new disk that the others forgot when they restarted (:mod:`pyswarm.raft.starts`).
@@ -30,8 +30,8 @@ WAITING_FRAMES_MAX = 4
 are out of date."""
 
 PEERS_MAX = 256
-"""The maximum number of addresses that a member remembers. Peers report their own, so unknown peers
-could otherwise exhaust memory."""
+"""The maximum number of addresses that a member remembers. Peers report their own addresses, so
+unknown peers could otherwise exhaust memory."""
 
 Handshake = tuple[Any, ...]
 
@@ -70,7 +70,7 @@ class Handshakes:
         """Hold ``frame`` until that peer's handshake."""
         if address not in self._waiting:
             self._waiting[address] = deque(maxlen=WAITING_FRAMES_MAX)
-            _bound(self._waiting)
+            _evict_oldest_if_full(self._waiting)
         self._waiting[address].append(frame)
 
     def release(self, address: str) -> Iterator[bytes]:
@@ -82,13 +82,13 @@ class Handshakes:
         if now - self._asked.get(address, -REPEAT_SECONDS) < REPEAT_SECONDS:
             return False
         self._asked[address] = now
-        _bound(self._asked)
+        _evict_oldest_if_full(self._asked)
         return True
 
     def take(self, address: str, handshake: Handshake) -> bool:
         """Process a peer's handshake. Return False if the peer is refused. Raises
-        ``InvalidArgument`` for a malformed one, and ``DiskLost`` if the peer should learn that it
-        lost its disk."""
+        ``InvalidArgument`` for a malformed handshake, and ``DiskLost`` if the peer's disk was
+        replaced, which the caller must tell the peer."""
         version, is_asked = handshake[:2]
         if type(address) is not str or type(is_asked) is not bool:
             raise InvalidArgument("raft: a handshake is malformed")
@@ -104,8 +104,8 @@ class Handshakes:
             raise lost
         self.refused.pop(address, None)
         self.met[address] = id
-        _bound(self.met)
-        _bound(self._disks)
+        _evict_oldest_if_full(self.met)
+        _evict_oldest_if_full(self._disks)
         return True
 
     def is_ours(self, disk: object) -> bool:
@@ -116,14 +116,14 @@ class Handshakes:
         """Ignore the peer at ``address`` until its next handshake."""
         self.met.pop(address, None)
         self._waiting.pop(address, None)
-        known = self.refused.get(address)
+        previous = self.refused.get(address)
         self.refused[address] = error
-        _bound(self.refused)
-        if known is None or str(known) != str(error):
+        _evict_oldest_if_full(self.refused)
+        if previous is None or str(previous) != str(error):
             fields = {"address": address, "error": str(error), "hint": error.hint}
             log_event(f"member-{self._id}", "peer.refused", "warning", fields)
 
 
-def _bound(known: dict[Any, Any]) -> None:
+def _evict_oldest_if_full(known: dict[Any, Any]) -> None:
     if len(known) > PEERS_MAX:
         del known[next(iter(known))]

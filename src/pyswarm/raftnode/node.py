@@ -89,12 +89,13 @@ PROPOSE_SECONDS = 10.0
 """The default timeout of a proposal."""
 
 _SNAPSHOT_METHODS = ("status", "metrics")
-"""Plain methods that read several fields, which must not change meanwhile."""
+"""Synchronous methods that read several fields. They run in the member's thread, so that the fields
+do not change in between."""
 
 
 @attrs.frozen
 class RaftMetrics:
-    """One member at one moment. Counts begin with the member's start."""
+    """One member's metrics at one moment. Counters start at 0 when the member starts."""
 
     status: Status
     """The member's term, role, commit and applied index and number of elections, and on a leader
@@ -112,10 +113,10 @@ class RaftNode(Generic[R_co]):
     """One member, run by :func:`run_raft`.
 
     ``founders`` (id → address, the same on all) starts a group if the storage is empty. A member
-    that joins later has none, but the id that ``change(AddMember(...))`` gave it, and the group's
-    ``epoch``. ``force_new_cluster`` starts a new group from this member's storage, when a majority
-    is lost permanently. Raises the errors of the storage's ``load``, and ``FailedPrecondition`` if
-    there is nothing to start a group from.
+    that joins later has no ``founders``. It needs the id that ``change(AddMember(...))`` gave it,
+    and the group's ``epoch``. ``force_new_cluster`` starts a new group from this member's storage,
+    when a majority is lost permanently. Raises the errors of the storage's ``load``, and
+    ``FailedPrecondition`` if there is nothing to start a group from.
     """
 
     def __init__(
@@ -152,7 +153,7 @@ class RaftNode(Generic[R_co]):
         self.replica: Replica
         replica = self.replica = initial.replica
         self.notes: tuple[str, ...] = initial.notes
-        """Repairs of the disk's files when this member started."""
+        """The repairs that were made to the storage's files when this member started."""
         self._unwritten = initial.unwritten
         self._addresses = MemberAddresses(founders or {})
         replica.holds_commit_notices = True
@@ -224,7 +225,7 @@ class RaftNode(Generic[R_co]):
         if not self._proposed:  # otherwise another caller has refreshed it in this loop iteration
             clock.refresh()
         deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
-        try:  # the leader's fast path; errors take the slow one
+        try:  # the leader's fast path; after an error, the slow path retries
             waiter = self._add_waiter(replica.propose(command), replica.term, deadline)
             result: R_co = await waiter.wait()
             return result
@@ -238,9 +239,9 @@ class RaftNode(Generic[R_co]):
     ) -> Configuration:
         """Change the membership, on the leader; return the ``Configuration`` once it is committed.
 
-        A learner that is to vote is given ``timeout`` seconds to catch up with the log. Raises
-        ``Unavailable`` (on another member, after ``timeout``: ``details["leader"]`` names the
-        leader) and what ``Replica.propose_membership`` raises.
+        A learner that is being promoted is given ``timeout`` seconds to catch up with the log.
+        Raises ``Unavailable`` (on another member, after ``timeout``: ``details["leader"]`` names
+        the leader) and what ``Replica.propose_membership`` raises.
         """
         check_change(change, self.replica.configuration)
         with trio.move_on_after(checked_timeout(timeout)):
@@ -259,8 +260,8 @@ class RaftNode(Generic[R_co]):
 
     def _is_behind(self, id: MemberID) -> bool:
         """Return whether a learner lags, as far as the leader knows."""
-        learning = self.is_leader and id in self.replica.configuration.learners
-        return learning and id not in self.replica.caught_up()
+        is_learner = self.is_leader and id in self.replica.configuration.learners
+        return is_learner and id not in self.replica.caught_up()
 
     async def promote(self, id: MemberID, *, timeout: float = PROPOSE_SECONDS) -> Configuration:
         """Make a learner a voter, by ``change(PromoteMember(id))``. That completes its joining."""
@@ -340,7 +341,7 @@ class RaftNode(Generic[R_co]):
         if self._pipeline.waiting:
             self._poll_disk()
         if self.replica.is_idle and not self._peers.has_unsent:
-            return  # another follower's answer sufficed
+            return  # for example, another follower's answer already completed the quorum
         if len(self._waiting) <= PROMPT_WAITERS_MAX:
             self._pump()
         else:
@@ -469,9 +470,9 @@ class RaftNode(Generic[R_co]):
                 self._wakeup.wake()
         if self._peers.has_unsent:
             self._peers.flush()
-        before, self._last_leader = self._last_leader, replica.leader
-        if before != self._last_leader and before is not None:
-            self._fail_lost_proposals(before == replica.id)
+        previous_leader, self._last_leader = self._last_leader, replica.leader
+        if previous_leader != self._last_leader and previous_leader is not None:
+            self._fail_lost_proposals(previous_leader == replica.id)
         self._clock.reschedule(every_tick=self._has_deadline())
 
     def _process_ready(self, ready: Ready) -> None:
@@ -516,11 +517,11 @@ class RaftNode(Generic[R_co]):
         if self._polled_storage is not None and self._pipeline.waiting:
             if self.replica.awaits_disk:
                 self._polled_storage.notifies = True
-            before, self._is_pumping = self._is_pumping, True
+            was_pumping, self._is_pumping = self._is_pumping, True
             try:
                 self._polled_storage.poll()
             finally:
-                self._is_pumping = before
+                self._is_pumping = was_pumping
 
     def _on_written(self, ready: Ready, error: BaseException | None) -> None:
         pipeline = self._pipeline
@@ -539,7 +540,7 @@ class RaftNode(Generic[R_co]):
         if pipeline.waiting:
             self._wakeup.notify()
         else:
-            self._pump()  # no other answer is due, so there is nothing to combine
+            self._pump()  # no other write is pending, so there is nothing to batch this with
 
     def _send_after_sync(self, number: int) -> None:
         """Send the votes and acknowledgements that waited for the disk, for the Readys up to
@@ -562,9 +563,7 @@ class RaftNode(Generic[R_co]):
             self._apply_ready(deferred.popleft())
         elif (index := snapshots.step()) is not None:
             self._applied = index
-            for covered in [
-                waiting_index for waiting_index in self._waiting if waiting_index <= index
-            ]:
+            for covered in [i for i in self._waiting if i <= index]:
                 self._waiting.pop(covered).answer(None, lost_error())
 
     def _apply_or_defer(self, ready: Ready) -> None:
@@ -612,9 +611,9 @@ class RaftNode(Generic[R_co]):
         self._snapshots.applied(len(entries), size)
 
     def _fail_lost_proposals(self, was_leader: bool) -> None:
-        """Fail the proposals that a change of leaders may have lost: forwarded ones without an
-        index, and all if this member was the leader. Others are answered when their entry is
-        applied."""
+        """Fail the proposals that a change of leaders may have lost. These are the forwarded
+        proposals that have no index yet, and all proposals if this member was the leader. Any other
+        proposal is answered when its entry is applied."""
         for waiter in self._forwarder.waiting.values():
             waiter.answer(None, lost_error())
         if was_leader:
@@ -638,9 +637,10 @@ def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
 
     Raises ``WriteFailed`` when the disk has failed, which cancels the block; a full disk is waited
     for, but raises ``DiskFull`` when a new group is started by force. Raises ``DiskLost`` when the
-    disk is not the one that the other members know, and ``OSError`` if the transport cannot listen
-    on its address. When the state machine could not make or restore a snapshot, its exception comes
-    in a group whose message names the method (``node.failure`` is a ``MachineFailed``).
+    other members know this member with a different disk, and ``OSError`` if the transport cannot
+    listen on its address. When the state machine could not make or restore a snapshot, its
+    exception comes in a group whose message names the method (``node.failure`` is a
+    ``MachineFailed``).
     """
     return Startable("RaftNode", _running(node))
 

@@ -27,12 +27,12 @@ from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
 
 PROMPT_WAITERS_MAX = 4
-"""With at most this many proposals in progress, peers are answered at once. With more, it pays to
-wait one round of the loop and answer all their messages together."""
+"""With at most this many proposals in progress, peers are answered at once. With more proposals, it
+is faster to wait for one iteration of the loop and answer all their messages together."""
 
 PUMP_ENTRIES = 128
 """Pending proposals are sent once there are this many, even while more arrive, so that the
-followers and the disks can start on the first ones."""
+followers and the disks can start on the first entries."""
 
 SHARED_ENTRIES_MIN = 8  # for fewer entries, packing them again is faster than sharing them
 
@@ -49,11 +49,11 @@ class Frame(IntEnum):
     HANDSHAKE = 3
     """The sender's version, id and disk: see :mod:`~pyswarm.raftnode.handshake`."""
     REFUSAL = 4
-    """Tells a member with another disk than before that it is refused."""
+    """Tells a member that it is refused because its disk was replaced."""
 
 
 MESSAGE, _HANDSHAKE, _REFUSAL = int(Frame.MESSAGE), int(Frame.HANDSHAKE), int(Frame.REFUSAL)
-"""Plain integers, which are quick to find and to compare, for each frame."""
+"""The frame kinds as plain integers, which are faster to look up and compare than enum members."""
 
 
 class Peers:
@@ -86,8 +86,8 @@ class Peers:
         self.has_unsent: bool = False
 
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
-        """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the
-        member there, which may know itself by another address."""
+        """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the id
+        of the member at ``address``, whose handshake may have reported another address."""
         known_peers = self._handshakes.met
         if address in known_peers or (to is not None and to in known_peers.values()):
             self.has_unsent = True
@@ -101,9 +101,11 @@ class Peers:
 
     def _request_handshake(self, address: str) -> None:
         if self._handshakes.should_ask(address, trio.current_time()):
-            self._introduce(address, Frame.HANDSHAKE, self._handshakes.handshake(asks=True))
+            self._send_handshake_frame(
+                address, Frame.HANDSHAKE, self._handshakes.handshake(asks=True)
+            )
 
-    def _introduce(self, address: str, kind: Frame, content: Any) -> None:
+    def _send_handshake_frame(self, address: str, kind: Frame, content: Any) -> None:
         self._update_own_address()
         self.has_unsent = True
         self._transport.send(address, self._pack((self._address, kind, content)))
@@ -118,8 +120,8 @@ class Peers:
             )
 
     def on_lost_disks(self, ids: tuple[MemberID, ...]) -> None:
-        """Refuse members whose disks are older copies. Raises ``DiskLost`` if this member is
-        one."""
+        """Refuse members whose disks are older copies. Raises ``DiskLost`` if this member is among
+        them."""
         for id in ids:
             lost = DiskLost(id, is_copy=True)
             if id == self._replica.id:
@@ -154,15 +156,16 @@ class Peers:
         return None
 
     def _take_handshake(self, address: str, handshake: Handshake) -> None:
-        """Answer a peer's handshake if it asks, then send what waits for it, or refuse it."""
+        """Answer a peer's handshake if it asks for an answer. Then send the frames that were held
+        for the peer, unless the peer is refused."""
         handshakes = self._handshakes
         try:
             is_accepted = handshakes.take(address, handshake)
         except DiskLost:
-            self._introduce(address, Frame.REFUSAL, handshake[3])
+            self._send_handshake_frame(address, Frame.REFUSAL, handshake[3])
             return
         if handshake[1]:
-            self._introduce(address, Frame.HANDSHAKE, handshakes.handshake(asks=False))
+            self._send_handshake_frame(address, Frame.HANDSHAKE, handshakes.handshake(asks=False))
         if is_accepted:
             self._addresses.confirm(handshake[2], address, self._replica.configuration)
             self.has_unsent = True

@@ -1,8 +1,9 @@
 """The snapshots of one member of a :class:`~pyswarm.raftnode.RaftNode` group.
 
-A snapshot is taken only after the log has grown by the size of the last one (Raft dissertation,
-5.1.3), so that the cost of a commit does not grow with the state. Each member takes it at a
-different time, so that the disks of a majority are always free for commits.
+A snapshot is taken only after the log has grown by the size of the previous snapshot (Ongaro,
+*Consensus: Bridging Theory and Practice*, section 5.1.3), so that the cost of a commit does not
+grow with the state. Each member takes it at a different time, so that the disks of a majority are
+always free for commits.
 
 The state machine makes or restores a snapshot one slice at a time; then the disk writes it in
 slices of its own.
@@ -22,13 +23,13 @@ ENTRY_BYTES = 128
 
 
 class MemberSnapshots:
-    """One member's snapshots since its start: one every ``every`` entries, or later.
-    ``on_compacted`` is called when the replica has compacted its log to one."""
+    """Takes and restores one member's snapshots. A snapshot is due every ``every`` entries.
+    ``on_compacted`` is called when the replica has compacted its log up to a new snapshot."""
 
     __slots__ = (
         "_due_at",
         "_every",
-        "_grown",
+        "_log_bytes",
         "_is_saving",
         "_machine",
         "_on_compacted",
@@ -60,7 +61,8 @@ class MemberSnapshots:
         self._phase = replica.id * every * 2 // 5
         self._due_at = 0
         self._record_snapshot(replica.applied_index)
-        self._size = self._grown = 0
+        # The size of the last snapshot, and of the entries that were applied since.
+        self._size = self._log_bytes = 0
         self._taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
         self._is_saving = False
         self._restoring: tuple[int, Iterator[None]] | None = None
@@ -74,13 +76,13 @@ class MemberSnapshots:
         return self._taking is not None or self._restoring is not None
 
     def applied(self, entries: int, size: int) -> None:
-        """Count applied entries, with commands of ``size`` bytes together."""
-        self._grown += size + ENTRY_BYTES * entries
+        """Count applied entries, whose commands have ``size`` bytes in total."""
+        self._log_bytes += size + ENTRY_BYTES * entries
 
     def take_if_due(self, index: int) -> None:
         """Start a snapshot if it is due. Everything up to ``index`` is applied, and no more."""
-        if self._grown >= self._size and index >= self._due_at and not self.is_busy:
-            self._grown = 0
+        if self._log_bytes >= self._size and index >= self._due_at and not self.is_busy:
+            self._log_bytes = 0
             self._taking = (index, take_snapshot(self._machine))
             self._take_next_slice(*self._taking)
 
@@ -90,19 +92,19 @@ class MemberSnapshots:
         return self._is_saving or self.has_pending_slice
 
     def _record_snapshot(self, index: int) -> None:
-        """Record a snapshot at ``index``. The next one is due when it is this member's turn
-        again."""
+        """Record a snapshot at ``index``. The next snapshot is due at the next multiple of
+        ``every``, shifted by this member's phase, so that members take turns."""
         due_at = index + self._every - (index + self._phase) % self._every
         self._due_at = max(self._due_at, due_at)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Start to restore a leader's ``snapshot``; one that is being taken is abandoned."""
+        """Start to restore a leader's ``snapshot``; a local snapshot in progress is abandoned."""
         self._taking = None
         self._restoring = (snapshot.index, restore_snapshot(self._machine, snapshot.chunks))
 
     def step(self) -> int | None:
-        """Do the next slice. Return the snapshot's index after the last slice of a leader's one,
-        else None. Raises what the machine raises."""
+        """Do the next slice. Return the snapshot's index if this slice has completed the restore of
+        a leader's snapshot, else None. Raises what the machine raises."""
         if self._restoring is not None:
             index, slices = self._restoring
             if next(slices, self) is not self:

@@ -1,8 +1,9 @@
 """The application's part of a :class:`~pyswarm.raftnode.RaftNode`: its state machine.
 
-During a call of the state machine, the loop answers no peer. So a state that takes longer than a
+While the state machine runs, the loop cannot answer peers. So a state that takes longer than a
 heartbeat to encode or to restore is handled in slices (:class:`SlicedStateMachine`). A snapshot
-tells which kind it is, so a machine that became sliced can still read its older snapshots.
+records whether it is sliced, so a machine that was changed to use slices can still read its older
+snapshots.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ because its first chunk is either full or the whole state."""
 
 
 class StateMachine(Protocol[R_co]):
-    """The replicated state. Each member has one; after the same commands, all are equal.
+    """The replicated state. Each member has a copy, and copies that have applied the same commands
+    are equal.
 
     The type parameter is the result of ``apply``.
     """
@@ -49,7 +51,7 @@ class StateMachine(Protocol[R_co]):
 @runtime_checkable
 class SlicedStateMachine(Protocol[R_co]):
     """A state machine of any size. A slice should take a few milliseconds: peers are answered, and
-    commands applied, between one and the next."""
+    commands applied, between slices."""
 
     def apply(self, command: bytes, /) -> R_co:
         """Apply one command, and return its result."""

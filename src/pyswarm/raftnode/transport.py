@@ -1,11 +1,11 @@
 """Transports between the members of a :class:`~pyswarm.raftnode.RaftNode` group.
 
 A transport sends frames to addresses. Frames may be lost, and sending never waits.
-:class:`MemoryTransport` connects members of one process, :class:`TcpTransport` processes, with TLS
-if it gets contexts. The latter trusts everybody who can connect, so across machines use contexts
-that verify both sides.
+:class:`MemoryTransport` connects members of one process, and :class:`TcpTransport` connects
+processes, with TLS if it is given SSL contexts. ``TcpTransport`` trusts everybody who can connect,
+so across machines use contexts that verify both sides.
 
-Frames leave at ``flush``: all frames of one round for a peer share one TLS write and one system
+Frames are sent at ``flush``: all frames of one round for a peer share one TLS write and one system
 call, in the caller's task. The commit of a single proposal takes four such hops, and a hop through
 other tasks and trio's own TLS stream costs more than a sync of the disk.
 """
@@ -42,8 +42,8 @@ LINKS_MAX = 256
 """The maximum number of peers to send to. Peers report their own addresses, so the number must be
 bounded."""
 INCOMING_MAX = 256
-"""The maximum number of incoming connections. Each member opens one, so any others are stale or
-from unknown clients."""
+"""The maximum number of incoming connections. Each member opens only one connection, so any further
+connections are stale or from unknown clients."""
 
 
 class RaftTransport(Protocol):
@@ -125,7 +125,7 @@ class PeerQueue:
     __slots__ = ("channel", "frames", "stuck", "waiting_bytes")
 
     def __init__(self) -> None:
-        self.frames: list[bytes] = []  # each with its length before it
+        self.frames: list[bytes] = []  # length prefixes and frames, alternating
         self.waiting_bytes: int = 0
         self.channel: Channel | None = None
         """None while there is no connection, or while it cannot accept more data."""
@@ -159,7 +159,8 @@ class PeerQueue:
         self.waiting_bytes = 0
 
     async def feed(self, channel: Channel) -> None:
-        """Send to a slow peer, until the connection fails."""
+        """Make ``channel`` the peer's connection, and drain it whenever the peer reads slowly. This
+        runs until the connection fails."""
         try:
             while True:
                 self.channel = channel
@@ -224,13 +225,13 @@ class TcpTransport:
     def _new_link(self, address: str) -> PeerQueue | None:
         """Return the link to ``address``; None if it is invalid, or there are too many."""
         try:
-            place = split_address(address)
+            host_and_port = split_address(address)
         except InvalidArgument:
             return None
         if self._nursery is None or len(self._links) >= LINKS_MAX:
             return None
         link = self._links[address] = PeerQueue()
-        self._nursery.start_soon(self._deliver, address, place, link)
+        self._nursery.start_soon(self._deliver, address, host_and_port, link)
         return link
 
     def flush(self) -> None:
@@ -317,9 +318,9 @@ class TcpTransport:
                     await channel.handshake()
                 await self._listen(channel, take)
 
-    async def _deliver(self, address: str, place: tuple[str, int], link: PeerQueue) -> None:
+    async def _deliver(self, address: str, host_and_port: tuple[str, int], link: PeerQueue) -> None:
         """Connect, and reconnect while frames wait; frames of a failed connection are lost."""
-        host, port = place
+        host, port = host_and_port
         name = self._server_hostname or host
         while link.frames:
             try:

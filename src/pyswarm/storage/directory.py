@@ -3,7 +3,7 @@
 ::
 
     lock        held (flock) as long as the node lives
-    keys        the ring of data keys, wrapped by the unlock key while autolock is on
+    keys        the key ring (the data keys), wrapped by the unlock key while autolock is on
     state       the journal of the node's small state
     raft/       a manager's log: manifest, segments (.wal), snapshots (.snap)
 
@@ -68,8 +68,8 @@ class StateDirectory(Protocol):
 
     @property
     def unlock_key(self) -> UnlockKey | None:
-        """The key that wraps the data keys, also after the directory was closed; None: they are
-        stored in clear."""
+        """The key that wraps the data keys, also after the directory was closed; None if they are
+        stored unencrypted."""
         ...
 
     @property
@@ -80,8 +80,8 @@ class StateDirectory(Protocol):
     async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
         """Wrap the data keys with ``unlock_key`` (None: store them in clear) from now on; see
         :meth:`.keys.KeyRing.rewrap`. Return whether the node should take a snapshot soon, so that
-        an old data key can be forgotten: also when an earlier run began this and did not finish
-        it."""
+        an old data key can be dropped. This is also True if an earlier run began a key change and
+        did not finish it."""
         ...
 
     async def aclose(self) -> None:
@@ -164,11 +164,11 @@ class FileDirectory:
             lock = lock_file(path / "lock")
             try:
                 remove_file(files, path / "keys")
-                for below in (path / "certificates", path / "raft"):
-                    for name in files.list(below):
-                        remove_file(files, below / name)
+                for subdirectory in (path / "certificates", path / "raft"):
+                    for name in files.list(subdirectory):
+                        remove_file(files, subdirectory / name)
                     with contextlib.suppress(FileNotFoundError):
-                        below.rmdir()
+                        subdirectory.rmdir()
                 remove_file(files, path / "state")
                 files.sync_directory(path)
             finally:
@@ -243,11 +243,11 @@ class FileDirectory:
     async def _retire_old_keys(self) -> bool:
         """Stop using the old data keys; return whether the log still needs one."""
         if len(self.ring.ids) > 1:
-            await self._run(self._move_state)
+            await self._run(self._rewrite_state_with_current_key)
             await self._run(self._forget_keys)
         return len(self.ring.ids) > 1 and self._log is not None
 
-    def _move_state(self) -> None:
+    def _rewrite_state_with_current_key(self) -> None:
         if self.state.key_id != self.ring.current_id:
             self.state.rewrite()
 
@@ -303,8 +303,8 @@ def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:
 def lock_file(path: Path) -> int:
     """Lock the file ``path`` until :func:`unlock_file` or the end of the process.
 
-    Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node of this process
-    is refused like one of another process.
+    Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node in this process
+    is refused just like a node in another process.
     """
     import fcntl  # Unix only
 

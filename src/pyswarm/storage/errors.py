@@ -20,7 +20,7 @@ class StorageLocked(Locked):
 
 
 class WrongUnlockKey(Locked):
-    """The given unlock key is not the one that wraps the data keys."""
+    """The data keys are wrapped by a different unlock key than the given key."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -62,7 +62,7 @@ class OtherNode(FailedPrecondition):
 
 
 class DirectoryInUse(FailedPrecondition):
-    """Another process (or another node of this one) has the directory open."""
+    """Another process (or another node in this process) has the directory open."""
 
     def __init__(self, path: str) -> None:
         super().__init__(
@@ -75,7 +75,7 @@ class DirectoryInUse(FailedPrecondition):
 
 class DiskFull(ResourceExhausted):
     """Nothing was written, because the disk is full or no file descriptor is free. Writing works
-    again once that has passed."""
+    again once space or descriptors are available."""
 
 
 class WriteFailed(Unavailable):

@@ -26,7 +26,7 @@ class Files(Protocol):
     """A file system. All methods may raise ``OSError``."""
 
     def create(self, path: Path) -> int:
-        """Create an empty file (mode 0600) in place of any old one; open it for writing."""
+        """Create an empty file (mode 0600) in place of any existing file; open it for writing."""
         ...
 
     def open(self, path: Path) -> int:

@@ -1,8 +1,8 @@
 """One member's log and snapshots in a directory: :class:`~.protocol.LogStorage` on real files.
 
 The event loop hands batches to the disk thread, which owns the files. They share nothing but the
-queue. After a failed write only the same batch is accepted: any other, submitted before the driver
-learned of the failure or out of order, is refused.
+queue. After a failed write only the same batch is accepted. Any other batch is refused, whether it
+was submitted before the driver learned of the failure or out of order.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ from pyswarm.storage.writer import DiskThread
 INSTANCE = "instance"
 PROMPT_ENTRIES_MAX = 64
 PROMPT_BYTES_MAX = 32 * 1024
-"""The largest batch that the loop itself may write. A larger one comes from many callers: then the
-loop should not wait for the disk, and the cost of handing over to the disk's thread is shared."""
+"""The largest batch that the event loop may write inline. A larger batch comes from many callers.
+The loop should then not wait for the disk, and the callers share the cost of handing over to the
+disk's thread."""
 RECORDS_BYTES = 1024  # an upper bound on a small batch's overhead in a file
 
 
@@ -78,16 +79,16 @@ class FileStorage:
 
     @property
     def instance(self) -> bytes:
-        """See :class:`~.protocol.HasStorageId`. Blocking: the first call draws the id and stores it
-        beside the log. Raises ``ReadFailed``, ``DiskFull`` and ``WriteFailed``."""
+        """See :class:`~.protocol.HasStorageId`. Blocking: the first call generates the id and
+        stores it beside the log. Raises ``ReadFailed``, ``DiskFull`` and ``WriteFailed``."""
         with read_errors():
             if INSTANCE in self._files.list(self.directory):
                 return self._files.read(self.directory / INSTANCE)
-        drawn = system_entropy(INSTANCE_BYTES)
+        instance_id = system_entropy(INSTANCE_BYTES)
         with disk_errors("the log"):
             self._files.make_directory(self.directory)
-            replace_file(self._files, self.directory / INSTANCE, drawn)
-        return drawn
+            replace_file(self._files, self.directory / INSTANCE, instance_id)
+        return instance_id
 
     def load(self) -> Recovered:
         """Return everything that was written, without changing the files.
@@ -116,9 +117,9 @@ class FileStorage:
         if entries and entries[0].index > base + 1:
             name = segment_name(wal.segments[0].sequence)
             raise damaged(name, HEADER_BYTES, f"entries from {base + 1} are missing")
-        behind = max(0, base + 1 - entries[0].index) if entries else 0
+        covered = max(0, base + 1 - entries[0].index) if entries else 0
         self._loaded = True
-        return Recovered(wal.hard_state, snapshot, tuple(entries[behind:]), tuple(wal.notes))
+        return Recovered(wal.hard_state, snapshot, tuple(entries[covered:]), tuple(wal.notes))
 
     def start_empty(self) -> None:
         """Start an empty log instead of ``load``, whatever is on disk."""
@@ -190,9 +191,9 @@ class FileStorage:
             self._wal.write(items)
         except Exception as error:
             if not isinstance(error, SwarmError):
-                broken = WriteFailed(f"cannot write the log: {error}", outcome="unknown")
-                broken.__cause__ = error
-                error = broken
+                failure = WriteFailed(f"cannot write the log: {error}", outcome="unknown")
+                failure.__cause__ = error
+                error = failure
             self._failed_batch = (items[0], error)
             return error
         self._failed_batch = None
@@ -220,12 +221,12 @@ class FileStorage:
             self._saving.pop(key, None)
 
     def _remove_replaced_files(self, snapshot: Snapshot) -> None:
-        """Remove the files that ``snapshot`` replaces, once its mark is on disk. Files that cannot
-        be removed now are removed after the next snapshot."""
+        """Remove the files that ``snapshot`` replaces, once the log has recorded it as the current
+        snapshot. Files that cannot be removed now are removed after the next snapshot."""
         key = (snapshot.index, snapshot.term)
-        one_key = self.ring is None or len(self.ring.ids) == 1
+        has_one_key = self.ring is None or len(self.ring.ids) == 1
         try:
-            if self._keep_old and one_key and (older := self._snapshots.before(key[0])):
+            if self._keep_old and has_one_key and (older := self._snapshots.before(key[0])):
                 key = older[-self._keep_old :][0]
             self._wal.drop(key[0])
             self._snapshots.remove_older(*key)

@@ -1,17 +1,18 @@
 """The data keys of one directory, and the key that wraps them.
 
-Everything that a node writes is sealed under a *data key*, drawn by the node itself and named by a
-number. The file ``keys`` holds the ring of data keys: in clear (mode 0600) while autolock is off,
-and wrapped by the *key-encryption key* (the swarm's unlock key, see ``secretstore``) while it is
-on. Changing the unlock key rewrites only this small file, atomically.
+Everything that a node writes is sealed under a *data key*, which the node generates itself and
+identifies by a number. The file ``keys`` holds the ring of data keys: in clear (mode 0600) while
+autolock is off, and wrapped by the *key-encryption key* (the swarm's unlock key, see
+``secretstore``) while it is on. Changing the unlock key rewrites only this small file, atomically.
 
 ``kek_version`` is the version of the swarm object that the wrapping key came from: a key of an
-older version never replaces the ring's, however late it arrives (SwarmKit ``ca/keyreadwriter.go``).
+older version never replaces the current wrapping key, however late it arrives (SwarmKit
+``ca/keyreadwriter.go``).
 
-The data key changes only when a directory goes from open to locked (``rewrap``), since the old one
-was stored in clear. The write that wraps the ring also adds the new key, before anything is sealed
-with it; the old one stays until nothing on disk needs it (``forget``). A crash in between leaves a
-ring of two keys, which shows that the change is unfinished.
+The data key changes only when a directory goes from unlocked to locked (``rewrap``), since the old
+key was stored in clear. The write that wraps the ring also adds the new key, before anything is
+sealed with it; the old key stays until nothing on disk needs it (``forget``). A crash in between
+leaves a ring of two keys, which shows that the change is unfinished.
 """
 
 from __future__ import annotations
@@ -200,7 +201,8 @@ class KeyRing:
                 raise
 
     def codec_for_new_file(self, header: FileHeader) -> RecordCodec:
-        """Return the codec of a new file: ``header`` with the current key, a salt, a check."""
+        """Return the codec of a new file: its header is ``header`` with the current key's id, a new
+        salt and the key's check value."""
         id = self.current_id
         salt = self._entropy(SALT_BYTES)
         check = key_check(self._keys[id], salt)

@@ -118,8 +118,9 @@ class _EncryptedStorage:
         self._data_key, self._is_key_stored = data_key, True
 
     def write(self, items: list[Any]) -> BaseException | None:
-        """Write groups of changes as one. After a failure nothing more is written, since a later
-        write without the failed one would leave a state that never existed."""
+        """Write several sets of changes in one atomic write. After a failure nothing more is
+        written, since later changes without the failed changes would leave a state that never
+        existed."""
         changes: Changes = {
             name: None if value is None else _encrypt(self._data_key, name, value)
             for item in items
@@ -142,7 +143,8 @@ class _EncryptedStorage:
         return bytes(msgpack.packb((FORMAT, self.version, wrapper is not None, stored)))
 
     def rewrap(self, unlock_key: UnlockKey | None, version: int) -> None:
-        """Encrypt everything again under a new data key, since the old one may be known."""
+        """Encrypt everything again under a new data key, since the old key may have been
+        exposed."""
         is_reset = version == 0 and unlock_key is None
         if not is_reset and version <= self.version:
             return

@@ -1,8 +1,8 @@
 """Storage in memory: for swarms without a disk, and for tests that restart a node.
 
 A write takes effect in the next pass of the loop, when ``done`` is called; a node that "crashes"
-before that loses it, as it would with a disk. The object lives as long as its owner: hand it to the
-restarted node.
+before that loses it, as it would with a disk. To restart a node, keep the storage object and pass
+it to the new node.
 """
 
 from __future__ import annotations
@@ -187,7 +187,7 @@ class MemoryDirectory:
 
     @property
     def unlock_key(self) -> UnlockKey | None:
-        """Nothing is on disk, so nothing is wrapped."""
+        """Always None: nothing is on disk, so nothing is wrapped."""
         return None
 
     @property

@@ -71,7 +71,7 @@ class Recovered:
     snapshot: Snapshot | None = None
     entries: tuple[Entry, ...] = ()
     notes: tuple[str, ...] = ()
-    """Repairs of the log's files: what was cut off or removed."""
+    """The repairs that were made to the log's files: what was truncated or removed."""
 
     @property
     def is_empty(self) -> bool:
@@ -100,7 +100,8 @@ class LogStorage(Protocol):
         waits for it.
 
         A later batch with the same snapshot only has to mark it as current. From then on, the
-        ``keep_old`` snapshots before it are kept, together with the log from the oldest of them on.
+        ``keep_old`` snapshots before it are kept, together with the log entries since the oldest
+        kept snapshot.
         """
         ...
 
@@ -150,10 +151,11 @@ class HasStorageId(Protocol):
 class BlobStorage(Protocol):
     """A node's small key-value state: its identity and its agent's tasks.
 
-    A name without a slash is a fact about the node itself. It is on disk before anything that is
-    submitted to the directory afterwards, the log included: a node that votes and then forgets its
-    member id would be given the same id again, and vote again. Names with a slash (``task/<id>``)
-    may be overtaken by the log, which writes everything that waits in one group.
+    A name without a slash holds a fact about the node itself. Its value is on disk before anything
+    that is submitted to the directory afterwards, the log included: a node that votes and then
+    forgets its member id would be given the same id again, and vote again. Names with a slash
+    (``task/<id>``) have no such ordering: later log batches may reach the disk first, because the
+    log writes all waiting batches as one group.
     """
 
     def load(self, name: str) -> bytes | None:

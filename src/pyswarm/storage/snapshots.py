@@ -1,7 +1,7 @@
-"""Stores snapshots as files, named by index and term, each complete or absent.
+"""Stores snapshots as files, named by index and term. A file is either complete or absent.
 
-A snapshot is written under a temporary name, synced, and renamed. The log's last mark says which
-one is current; the others are removed when the log no longer needs them.
+A snapshot is written under a temporary name, synced, and renamed. The log's last ``SnapshotMark``
+record names the current snapshot; other snapshots are removed when the log no longer needs them.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Identity
 
 SLICE_BYTES = 512 * 1024
-"""A snapshot is written and synced in pieces of this size (2 ms, on a slow disk 10), so that the
-log's groups can go between them."""
+"""A snapshot is written and synced in slices of this size, so that log writes can run between them.
+A slice takes 2 ms, or 10 ms on a slow disk."""
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.tmp)?\Z")
 
 
@@ -115,7 +115,7 @@ class SnapshotFiles:
             waiting.append(record)
             size += len(record[1])
             if size >= SLICE_BYTES:
-                # One group of many parts: the last record below ends it.
+                # All slices form one record group, which the final write below ends.
                 offset = self.put(fd, codec.encode_group(waiting, offset, 1, last=False), offset)
                 waiting, size = [], 0
                 yield

@@ -1,4 +1,4 @@
-"""Creates directories atomically: under a temporary name, which is changed at the end.
+"""Creates directories atomically: each is built under a temporary name, and then renamed.
 
 A killed process leaves its partial directory, or *part* (``TARGET.xxxxxxxx.part``), which the next
 process with the same target removes. It removes only parts that are certainly abandoned: each

@@ -1,11 +1,12 @@
 """A node's small state: named blobs in one journal, sealed under the node's data key.
 
-The blobs are its identity and what its agent must remember of each task. A file for each blob would
-cost two syncs and a rename for each change. So all blobs are in memory, and changes are appended to
-the journal ``state``: everything that waits goes into one record and one sync, with only the last
-value of each name. When the journal has grown to several times its contents, it is rewritten
-(temporary file, sync, rename, directory sync). The same happens with the first change after a
-start: a file is never continued by a later run (see ``raft/records.py`` on nonces).
+The blobs hold the node's identity and what its agent must remember of each task. A file for each
+blob would cost two syncs and a rename for each change. So all blobs are in memory, and changes are
+appended to the journal ``state``: everything that waits goes into one record and one sync, with
+only the last value of each name. When the journal has grown to several times its contents, it is
+rewritten (temporary file, sync, rename, directory sync). The same happens with the first change
+after a start, because a later run never appends to an existing file (see ``raft/records.py`` on
+nonces).
 """
 
 from __future__ import annotations
@@ -130,8 +131,8 @@ class StateFile:
         """Save several names atomically. A value of None deletes its name.
 
         With ``in_order`` they are on disk before anything that is submitted to the disk's thread
-        afterwards, a log's batches included. Without it such batches may overtake them, since each
-        writer forms groups of its own.
+        afterwards, a log's batches included. Without ``in_order``, later log batches may reach the
+        disk first, since each writer forms groups of its own.
         """
         for name, data in changes.items():
             if data is None:
@@ -197,9 +198,9 @@ class StateFile:
             self._is_behind = True
             if isinstance(error, SwarmError):
                 return error
-            broken = WriteFailed(f"cannot write the node's state: {error}", outcome="unknown")
-            broken.__cause__ = error
-            return broken
+            failure = WriteFailed(f"cannot write the node's state: {error}", outcome="unknown")
+            failure.__cause__ = error
+            return failure
         self._is_behind = False
         return None
 

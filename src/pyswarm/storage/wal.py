@@ -55,7 +55,7 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 """The preallocated size of a segment. A new segment costs about a millisecond, every 50,000 small
 entries; after a snapshot, space is freed in whole segments."""
 BLOCK_BYTES, FILL_BYTES = 4096, 64 * 1024
-"""The first write into a preallocated block takes half as long again, since the file system must
+"""The first write into a preallocated block takes 50% longer, since the file system must
 note that the block holds data. So a small write also writes zeros to the next blocks."""
 MANIFEST = "manifest"
 MANIFEST_MAGIC = b"PYSWMMAN"
@@ -71,9 +71,9 @@ class LogSegment(NamedTuple):
 
 
 class TermRuns:
-    """The term of each index from ``first`` to ``last``, as runs: terms never decrease. The runs
-    are replaced and never changed in place, because each commit copies them and few begin a
-    term."""
+    """The term of each index from ``first`` to ``last``, run-length encoded, which is compact
+    because terms never decrease. The runs are replaced and never changed in place, so that the copy
+    for each commit is cheap. Few commits begin a new term."""
 
     __slots__ = ("first", "last", "last_term", "starts", "terms")
 
@@ -92,10 +92,10 @@ class TermRuns:
         self.terms: tuple[int, ...] = (term,)
 
     def copy(self) -> TermRuns:
-        twin = TermRuns.__new__(TermRuns)
-        twin.first, twin.last, twin.last_term = self.first, self.last, self.last_term
-        twin.starts, twin.terms = self.starts, self.terms
-        return twin
+        clone = TermRuns.__new__(TermRuns)
+        clone.first, clone.last, clone.last_term = self.first, self.last, self.last_term
+        clone.starts, clone.terms = self.starts, self.terms
+        return clone
 
     def at(self, index: int) -> int | None:
         if not self.first <= index <= self.last:
@@ -112,7 +112,7 @@ class TermRuns:
             self.last, self.last_term = last, self.terms[-1]
 
     def extend(self, entries: Sequence[Entry]) -> None:
-        """Add the terms of ``entries``, which replace all from the first one's index."""
+        """Add the terms of ``entries``, which replace all entries from their first index on."""
         index = entries[0].index
         if index <= self.last:
             self.cut(index - 1)
@@ -158,7 +158,8 @@ class WriteAheadLog:
         # Up to where the segment's blocks have been written, if only with zeros.
         self.filled: int = 0
         self.group: int = 0
-        self.pack: Callable[[object], bytes] = msgpack.Packer().pack  # `packb` makes one each time
+        # `packb` would create a Packer for each call
+        self.pack: Callable[[object], bytes] = msgpack.Packer().pack
 
     # -- reading
 
@@ -168,18 +169,18 @@ class WriteAheadLog:
         Raises ``DamagedRecords``, ``MissingFile``, ``OtherNode``, ``NewerFormat`` and
         ``WrongDataKey``.
         """
-        found = {
+        names = {
             int(match[1], 16): name
             for name in self.files.list(self.directory)
             if (match := _NAME.match(name))
         }
-        first, last = self.read_manifest(bool(found))
+        first, last = self.read_manifest(bool(names))
         for sequence in range(first, last + 1):
             name = segment_name(sequence)
-            if sequence not in found:
+            if sequence not in names:
                 raise MissingFile(name)
             self.read_segment(name, sequence, is_last=sequence == last)
-        self.leftovers = [name for number, name in found.items() if not first <= number <= last]
+        self.leftovers = [name for number, name in names.items() if not first <= number <= last]
         self.notes += [f"{name} is not in the manifest and is removed" for name in self.leftovers]
         self.next_sequence = last + 1
 
@@ -223,7 +224,8 @@ class WriteAheadLog:
         # An older version cuts a torn tail without a trailer; the next segment confirms that end.
         if is_last or len(data) != scan.end:
             codec.check_length(data, scan, name)
-        # Older versions did not record the size, but a torn write of theirs is followed by zeros.
+        # Older versions did not record the size, but in their files a torn write is followed by
+        # zeros.
         is_short = len(data) < self.segment_bytes and any(data[-TRAILER_BYTES:])
         if scan.torn and is_short and not header.reserved:
             raise cut_short(name, scan.end)
@@ -282,7 +284,7 @@ class WriteAheadLog:
     def write(self, batches: Sequence[Batch]) -> None:
         """Write and sync ``batches`` as one group; their snapshots are saved already.
 
-        Raises ``DiskFull`` and ``WriteFailed``; then none of them counts as written.
+        Raises ``DiskFull`` and ``WriteFailed``; then none of the batches counts as written.
         """
         if len(batches) == 1 and self.append(batches[0]):
             return
@@ -355,8 +357,8 @@ class WriteAheadLog:
         return records
 
     def record_terms(self, entries: Sequence[Entry]) -> None:
-        """Record the terms of ``entries``. Raises ``WriteFailed`` for a gap: then the driver went
-        on after an error."""
+        """Record the terms of ``entries``. Raises ``WriteFailed`` for a gap, which means that the
+        driver has continued after an error."""
         if entries[0].index > self.terms.last + 1:
             raise WriteFailed(
                 f"cannot write the log: it ends at {self.terms.last}, and the next entry is "
@@ -365,7 +367,7 @@ class WriteAheadLog:
         self.terms.extend(entries)
 
     def mark_snapshot(self, index: int, term: int) -> tuple[int, bytes]:
-        """Return the record that makes the snapshot the current one."""
+        """Return the record that marks this snapshot as current."""
         keeps_log = self.terms.at(index) == term
         self.mark = SnapshotMark(index, term, keeps_log)
         if not keeps_log:
@@ -454,7 +456,8 @@ class WriteAheadLog:
         name, end = self.torn
         fd = self.files.open(self.directory / name)
         try:
-            # The trailer comes first: a short file without one would be refused after a crash.
+            # The trailer comes first: a short file without a trailer would be refused after a
+            # crash.
             self.files.write(fd, bytes(TRAILER_BYTES), end, sync=True)
             self.files.truncate(fd, end + TRAILER_BYTES)
             self.files.sync(fd)
@@ -494,8 +497,8 @@ class WriteAheadLog:
         if keep:
             with disk_errors("the log"):
                 self.write_manifest(self.segments[keep].sequence, self.segments[-1].sequence)
-                gone, self.segments = self.segments[:keep], self.segments[keep:]
-                for segment in gone:
+                removed, self.segments = self.segments[:keep], self.segments[keep:]
+                for segment in removed:
                     remove_file(self.files, self.directory / segment_name(segment.sequence))
                 self.files.sync_directory(self.directory)
 

@@ -4,7 +4,7 @@ The thread takes everything that was submitted while the disk was busy as one gr
 sync, one wake-up of the loop. So groups grow with the load, and no item is ever delayed to wait for
 others.
 
-The thread is an ordinary one and lives as long as the storage. To hand work over to trio's worker
+It is a dedicated thread that lives as long as the storage, because handing work to trio's worker
 threads costs one and a half times as much as the sync itself.
 
 Even so, handing over to the thread and back costs about as much as a sync of a quick disk. So a
@@ -33,19 +33,19 @@ from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.storage.protocol import Done, SyncTimes
 
 SCHEDSTAT = "/proc/thread-self/schedstat"
-"""The kernel's statistics for this thread: nanoseconds on a core, nanoseconds of waiting for one,
-and the number of time slices."""
+"""The kernel's statistics for this thread: nanoseconds on a core, nanoseconds of waiting for a
+core, and the number of time slices."""
 _BYTES = 64
 READING_MAX_AGE_SECONDS = 0.004
-"""A reading this recent is used as the state before a sync, since a new one costs a fiftieth of a
-commit. A sync that seems long is followed by a new reading."""
+"""A reading of :data:`SCHEDSTAT` that is at most this old serves as the baseline before a sync,
+since a new reading costs 2% of a commit. After a sync that seems long, a new reading is taken."""
 
 
 class RunQueueWait:
     """Counts how long its thread waits for a core; 0 if the kernel (Linux) does not report it.
 
-    Timing a disk on a busy machine includes this: other threads may take the core for ten
-    times as long as a sync.
+    On a busy machine, the measured duration of a sync includes this wait: other threads may take
+    the core for ten times as long as a sync.
     """
 
     __slots__ = ("_fd", "_read_at", "_seconds")
@@ -90,13 +90,14 @@ the interpreter's lock, which the loop may hold."""
 STALL_SECONDS = 0.025
 INLINE_PAUSE_SECONDS = 5.0
 """After a write has stopped the loop for ``STALL_SECONDS``, the thread does all writes for this
-long, so that a disk that stalls repeatedly stops the loop no more often."""
+long, so that a disk that stalls repeatedly blocks the loop at most once in this period."""
 
 
 class Writer(Protocol):
     """Writes groups on the disk's thread. If it has a method ``tidy``, that is called after each
     answer, for work that nobody waits for. While its ``notifies`` is False, its answers do not wake
-    the loop: they wait for the next answer that does, or for :meth:`DiskThread.poll`."""
+    the loop: they are delivered with the next answer that wakes it, or by
+    :meth:`DiskThread.poll`."""
 
     def write(self, items: list[Any]) -> BaseException | None:
         """Write all of ``items`` as one group; return the error if they are not on disk."""
@@ -115,8 +116,8 @@ class SyncEstimate:
         self._latest: deque[float] = deque(maxlen=SAMPLE_WINDOW)
 
     def add(self, seconds: float) -> None:
-        """Record one sync. Its duration is capped at ``STALL_SECONDS``, because a very slow one may
-        have created a file."""
+        """Record one sync. Its duration is capped at ``STALL_SECONDS``, because a very slow write
+        may have included creating a file."""
         self.expected += (min(seconds, STALL_SECONDS) - self.expected) * ESTIMATE_WEIGHT
 
     def add_threaded(self, seconds: float) -> None:
@@ -135,8 +136,8 @@ class SyncEstimate:
 
 
 class DiskThread:
-    """The disk's thread. ``deliver`` runs answers on the loop; by default on that of the trio run
-    that first submits something."""
+    """The disk's thread. ``deliver`` runs answers on the loop; by default they run in the trio loop
+    that submits the items."""
 
     def __init__(self, deliver: Deliver | None = None, name: str = "pyswarm disk") -> None:
         self._deliver = deliver
@@ -200,7 +201,8 @@ class DiskThread:
         self.submit(_JOBS, job, done)
 
     def run_in_slices(self, slices: Generator[object, None, None], done: Done) -> None:
-        """Exhaust ``slices`` on the disk's thread, one at a time, whenever no group waits."""
+        """Run the generator ``slices`` to its end on the disk's thread, one step at a time between
+        write groups."""
         self.run(lambda: self._background.append((slices, done)))
 
     def _start(self) -> None:
@@ -231,9 +233,9 @@ class DiskThread:
     # -- on the thread
 
     def _loop(self) -> None:
-        open, waits = True, RunQueueWait()
-        while open:
-            groups, open = self._take()
+        is_open, waits = True, RunQueueWait()
+        while is_open:
+            groups, is_open = self._take()
             for writer, items, callbacks in groups:
                 if writer is _JOBS:
                     error = self._attempt(writer, items)
@@ -264,7 +266,7 @@ class DiskThread:
         error = self._attempt(writer, items)
         seconds = perf_counter() - started
         self.times.add(seconds, len(items))
-        if seconds > INLINE_SECONDS:  # only long ones matter
+        if seconds > INLINE_SECONDS:  # only a long sync is corrected for the wait for a core
             seconds = max(0.0, seconds - (waits.seconds() - waited))
         return error, seconds
 

@@ -35,8 +35,8 @@ class Change(NamedTuple, Generic[T_co]):
     def id(self) -> str:
         """The id of the object."""
         subject: Any = self.old if self.new is None else self.new
-        found: str = subject.id
-        return found
+        object_id: str = subject.id
+        return object_id
 
     def __repr__(self) -> str:
         action = "created" if self.old is None else "deleted" if self.new is None else "updated"

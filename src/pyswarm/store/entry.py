@@ -1,15 +1,22 @@
 """The encoding of a turn as a log entry, from which every manager derives the same store.
 
-An entry is magic, format number, and one msgpack array: the stamp (cluster time), the reasons, the
-task specs that no service has, and the changes by kind in the order of the tables. A change is
-``[reason, ...]``, followed by
+An entry consists of a magic string, a format number, and one msgpack array with four elements:
+
+1. the stamp (cluster time);
+2. the list of reasons for the changes;
+3. the task specs that must be written in full, because they are neither the current nor the
+   previous spec of the task's service (see :mod:`.task_codec`);
+4. the changes, grouped by kind of object, in the order of the store's tables.
+
+A change is an array that begins with the index of its reason, followed by
 
 * for a new object, every field that differs from its default;
 * for a changed object, its id and the fields that changed;
 * for a deleted object, its id.
 
-A reason is ``[code, *args]``. If a request caused it, ``code`` is ``[code, *caller]``.
-Versions and times are not encoded for each object: all get those of the entry.
+A reason is ``[code, *args]``. If a request caused the change, the reason also has the fields of the
+request's caller: ``[[code, *caller], *args]``. Versions and timestamps are not encoded for each
+object. Every written object gets the entry's version and stamp.
 """
 
 from __future__ import annotations
@@ -37,7 +44,9 @@ FORMAT = 1
 _HEADER = MAGIC + bytes([FORMAT])
 
 Overlays = Mapping[str, Mapping[str, Change]]
-Get = Callable[[str, str], Any]
+"""A transaction's net changes, by kind and then by id. Each kind's changes are called an *overlay*,
+because queries read them on top of the committed rows."""
+Get = Callable[[str, str], Any]  # ``get(kind, id)`` returns an object, or None
 
 has_changes: Callable[[tuple[Any, Any]], Any] = itemgetter(1)
 """Selects the items of :data:`Overlays` that are not empty; most turns write few kinds."""
@@ -56,8 +65,9 @@ class DecodedEntry(NamedTuple):
 def encode_entry(
     overlays: Overlays, stamp: float, get: Get, encoded: Mapping[int, Fields] | None = None
 ) -> bytes:
-    """Encode net changes. ``get`` reads the state after them, and ``encoded`` has the fields of
-    those that were measured already (see :class:`~pyswarm.store.sizes.EntrySize`)."""
+    """Encode net changes. ``get`` reads the state after them, and ``encoded`` caches the fields of
+    the changes that were already encoded to measure their size (see
+    :class:`~pyswarm.store.sizes.EntrySize`)."""
     specs: list[Fields] = []
     reasons = _Reasons()
     groups = []
@@ -87,16 +97,17 @@ class _Reasons:
         self._last: Reason | None = None
         self._last_number = 0
 
-    def number(self, because: Reason) -> int:
-        if because is self._last:
+    def number(self, reason: Reason) -> int:
+        if reason is self._last:
             return self._last_number
-        code: object = because.code
-        if (by := because.caller) is not None:
-            code = (code, by.node_id, by.node_name, by.via, by.user, by.uid, *by.organizations)
-        number = self._numbers.setdefault((code, because.args), len(self.listed))
+        code: object = reason.code
+        if (caller := reason.caller) is not None:
+            origin = (caller.node_id, caller.node_name, caller.via, caller.user, caller.uid)
+            code = (code, *origin, *caller.organizations)
+        number = self._numbers.setdefault((code, reason.args), len(self.listed))
         if number == len(self.listed):
-            self.listed.append([code, *because.args])
-        self._last, self._last_number = because, number
+            self.listed.append([code, *reason.args])
+        self._last, self._last_number = reason, number
         return number
 
 
@@ -105,19 +116,19 @@ def _items(
 ) -> list[list[Any]]:
     items: list[list[Any]] = []
     for change in changes:
-        _, old, new, because = change
+        _, old, new, reason = change
         if new is not None:
-            number = reasons.number(because)
+            number = reasons.number(reason)
             fields = encoded.get(id(change)) or written_fields(old, new)
             items.append([number, fields] if old is None else [number, new.id, fields])
         elif old is not None:
-            items.append([reasons.number(because), old.id])
+            items.append([reasons.number(reason), old.id])
     return items
 
 
 def _task_item(change: Change, writer: TaskWriter, reasons: _Reasons) -> list[Any]:
-    _, old, new, because = change
-    number = reasons.number(because)
+    _, old, new, reason = change
+    number = reasons.number(reason)
     if new is None:
         return [number, old.id]
     if old is None:
@@ -157,7 +168,7 @@ def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
         )
 
 
-@lru_cache(maxsize=256, typed=True)  # the history keeps one for each change
+@lru_cache(maxsize=256, typed=True)  # shares Caller objects among the many changes in the history
 def _caller(
     node_id: str, node_name: str, via: str, user: str, uid: int | None, *organizations: str
 ) -> Caller:
@@ -197,15 +208,15 @@ class _EntryReader:
         return change.new if change is not None else self._get("service", id)
 
     def _change(self, kind: str, item: list[Any]) -> Change:
-        because = self._reasons[item[0]]
+        reason = self._reasons[item[0]]
         if len(item) == 2 and isinstance(item[1], dict):
-            return Change(kind, None, self._created(kind, item[1]), because)
+            return Change(kind, None, self._created(kind, item[1]), reason)
         old = self._get(kind, item[1])
         if old is None:
             raise Internal(f"entry {self._version} changes {kind} {item[1]}, which does not exist")
         if len(item) == 2:
-            return Change(kind, old, None, because)
-        return Change(kind, old, self._changed(kind, old, item[2]), because)
+            return Change(kind, old, None, reason)
+        return Change(kind, old, self._changed(kind, old, item[2]), reason)
 
     def _created(self, kind: str, data: dict[int, Any]) -> Any:
         if kind == "task":

@@ -1,10 +1,11 @@
 """Secondary indexes: from a key to the ids of the objects with that key.
 
 Most keys have one object (a service name, a slot), and some have thousands (a service, a node). A
-bucket is therefore the bare id while there is only one, and otherwise a dict used as an ordered
-set: a hundred thousand dicts of one element would take more memory than the tasks themselves.
+bucket is therefore the bare id while it holds only one object, and otherwise a dict used as an
+ordered set: a hundred thousand dicts of one element would take more memory than the tasks
+themselves.
 
-An index is a pure function of the rows. Rarely used ones are built on first use and then
+An index is a pure function of the rows. Rarely used indexes are built on first use and then
 maintained.
 """
 
@@ -22,8 +23,8 @@ Keys = Callable[[Any], tuple[Hashable, ...]]
 Bucket = str | dict[str, None]
 
 FRESH_INSERTS_MAX = 64
-"""Up to this many new ids are inserted into the sorted list one by one; after more, it is sorted
-again."""
+"""Up to this many new ids are inserted into the sorted list one by one; with more new ids, the
+whole list is sorted again."""
 
 
 class Index:
@@ -132,14 +133,14 @@ class PrefixIndex:
         """Return the ids of ``rows`` that start with ``prefix``, sorted."""
         self._merge_fresh(rows)
         ids = self._ids
-        found: list[str] = []
-        for place in range(bisect_left(ids, prefix), len(ids)):
-            id = ids[place]
+        matches: list[str] = []
+        for position in range(bisect_left(ids, prefix), len(ids)):
+            id = ids[position]
             if not id.startswith(prefix):
                 break
-            if id in rows and (not found or found[-1] != id):
-                found.append(id)
-        return found
+            if id in rows and (not matches or matches[-1] != id):
+                matches.append(id)
+        return matches
 
     def _merge_fresh(self, rows: Mapping[str, Any]) -> None:
         if len(self._ids) + len(self._fresh) > 2 * len(rows) + FRESH_INSERTS_MAX:
@@ -188,7 +189,7 @@ NAMED_KINDS = ("service", "network", "secret", "config", "volume", "extension", 
 """Kinds whose names are unique; names ignore case."""
 
 OWNABLE_KINDS = ("service", "resource", "secret", "config", "network")
-"""Kinds that have an ``owner``, with users before the kinds that they use."""
+"""Kinds that have an ``owner``, ordered so that a kind comes before the kinds that it refers to."""
 
 
 def _owner(obj: Any) -> tuple[str, ...]:

@@ -78,7 +78,7 @@ class Reader:
         return self.select("task", "node", node_id)
 
     def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> list[Task]:
-        """Return all tasks of one slot; for slot 0, those on ``node_id``."""
+        """Return all tasks of one slot; for slot 0, the service's tasks on ``node_id``."""
         return self.select("task", "slot", (service_id, slot or node_id))
 
     def tasks_by_desired_state(self, state: TaskState) -> list[Task]:

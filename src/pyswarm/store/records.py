@@ -15,13 +15,14 @@ from pyswarm.store.transaction import Transaction
 REQUEST_SECONDS = 600.0  # how long a record is kept: longer than any caller retries
 REQUESTS_MAX = 65_536  # the maximum number of records kept, about 20 MB
 EXPIRED_PER_TURN_MAX = 1024
-"""The maximum number of records deleted in one call, so that a burst that expires does not fill a
-turn."""
+"""The maximum number of records deleted in one call, so that the expiry of a burst of requests does
+not fill a turn."""
 
 RETRY_SECONDS_MAX = 0.9 * REQUEST_SECONDS
-"""No request is repeated later than this. The rest is a margin for clocks and for the retry."""
+"""No request is repeated later than this. The remaining tenth of a record's lifetime is a margin
+for clock skew and for the duration of the retry."""
 
-_because = Reason("request-expired")
+_EXPIRED = Reason("request-expired")
 
 
 def keeps_records(store: Store, seconds: float) -> bool:
@@ -49,7 +50,7 @@ def expire_requests(tx: Transaction, now: float) -> int:
             break
         expired.append(record.id)
     for id in expired:
-        tx.delete("request", id, _because)
+        tx.delete("request", id, _EXPIRED)
     return len(expired)
 
 

@@ -33,7 +33,8 @@ class EntrySize:
         self._services: dict[str, Service | None] = {}
         self._writer: TaskWriter | None = None
         self.encoded: dict[int, Fields] = {}
-        """The fields that were encoded to measure them, by ``id`` of the change, for the entry."""
+        """The fields that were encoded to measure them, by ``id()`` of the change. Encoding the log
+        entry reuses them."""
 
     def of(self, change: Change, view: Reader) -> int:
         """Return the size of a write. Raises ``UnicodeEncodeError`` for an invalid string."""
@@ -63,7 +64,8 @@ def written_fields(old: Any, new: Any) -> Fields:
 
 
 def _is_ordinary(old: Task | None, new: Task, view: Reader) -> bool:
-    """Return whether a task's write has no field of its own that can be large."""
+    """Return whether a task's write is certainly small: every field that can be large is unchanged,
+    or shared with the task's service."""
     if old is not None:
         return (
             new.networks is old.networks

@@ -5,9 +5,9 @@ millisecond for a hundred thousand tasks), however long the encoding takes and w
 meanwhile. Each chunk is encoded on demand, so the event loop can do other work in between. A thread
 would not help, because it holds the interpreter's lock.
 
-The first chunk is magic, format number, version, stamp and the number of objects of each kind.
-Every other chunk is ``[kind, task specs, objects]``. Services come before the tasks that refer to
-them.
+The first chunk holds a magic string, the format number, version, stamp and the number of objects of
+each kind. Every other chunk is ``[kind, task specs, objects]``. Services come before the tasks that
+refer to them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ MAGIC = b"psws"
 FORMAT = 1
 
 SLICE_OBJECTS_MAX = 500
-"""Objects in a chunk: 1 to 4 ms of encoding, far below the delay that a turn may have."""
+"""The most objects in a chunk. Encoding them takes 1 to 4 ms, far below the delay that a turn may
+have."""
 
 SLICE_PAYLOAD_MAX = 1024 * 1024
 """A chunk ends with the object that brings it to this many bytes."""
@@ -53,7 +54,7 @@ class SnapshotWriter:
         """Yield the chunks in order, each encoded when it is requested."""
         counts = {kind: len(objects) for kind, objects in self._objects.items()}
         if not counts.get("lock"):
-            counts.pop("lock", None)  # managers of formats 1 and 2 refuse a kind that they lack
+            counts.pop("lock", None)  # managers of formats 1 and 2 refuse unknown kinds
         yield MAGIC + bytes([FORMAT]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)
         pack = msgpack.Packer().pack

@@ -122,8 +122,8 @@ class Store(Reader):
     def mirror(
         self, version: int, stamp: float, changes: Mapping[str, Mapping[str, Change]]
     ) -> Commit:
-        """Install changes of another swarm, by kind and id. The objects keep the versions and times
-        that they have there; ``version`` must grow."""
+        """Install changes that were read from another swarm, given by kind and id. The objects keep
+        their original versions and times. ``version`` must be greater than the store's version."""
         assert version > self.version, (version, self.version)
         self.is_mirror = True
         return self._install_overlays(version, stamp, changes)
@@ -155,7 +155,7 @@ class Store(Reader):
         return reader.finish()
 
     def add_restored(self, kind: str, objects: Iterable[Any]) -> None:
-        """Add objects as they were; for :class:`SnapshotReader`."""
+        """Add objects with their stored versions and times; for :class:`SnapshotReader`."""
         self._tables[kind].restore(objects)
         self._find_swarm()
 

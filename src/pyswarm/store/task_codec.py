@@ -2,8 +2,8 @@
 service.
 
 A hundred thousand tasks may share a hundred specs. So an encoded task only says whether its spec is
-its service's current or previous one, and whether its labels, name and endpoint are the service's.
-A spec that the service does not have (any more) is written once, in a list in the entry or
+its service's current or previous one, and whether its labels, name and endpoint equal those of its
+service. A spec that the service does not have (any more) is written once, in a list in the entry or
 snapshot. A decoded task shares the spec object of its service, and a service keeps its spec object
 when an update did not change it.
 """
@@ -36,7 +36,8 @@ _SPEC, _NAME, _LABELS, _ENDPOINT = (field_number(Task, name) for name in _SHARED
 _SERVICE_ID = field_number(Task, "service_id")
 
 CURRENT, PREVIOUS, FIRST_LISTED = 0, 1, 2
-"""References to a task's spec: the service's current or previous one, or one in the list."""
+"""The codes for a task's spec: the service's current spec, its previous spec, or (from
+``FIRST_LISTED`` on) a position in the list of specs that are written in full."""
 
 _encode_whole = encoder_of(Task, _SHARED)
 _encode_new = encoder_of(Task, _SHARED + STAMPS)
@@ -144,7 +145,7 @@ class TaskReader:
         self._specs += [decode_trusted(TaskSpec, data) for data in specs]
 
     def task(self, data: dict[int, Any]) -> Task:
-        """Decode a whole or new task; a new one has no version and times yet."""
+        """Decode a whole or new task; a new task has no version and times yet."""
         self._resolve(data, data[_SERVICE_ID])
         task: Task = _decode(data)
         return task
@@ -191,8 +192,8 @@ def _require_service(service: Service | None) -> Service:
 
 
 def interned_service(new: Service, old: Service | None) -> Service:
-    """Return ``new``, with specs that equal one of ``old`` or each other replaced by the same
-    object."""
+    """Return ``new`` with its specs interned: a spec that equals a spec of ``old``, or the other
+    spec of ``new``, is replaced by that same object."""
     known = [spec for spec in (old.spec, old.previous_spec) if spec is not None] if old else []
     spec = _interned_spec(new.spec, known)
     previous = new.previous_spec

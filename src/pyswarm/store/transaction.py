@@ -67,16 +67,16 @@ class Delta:
     def catch_up(self, log: list[Change]) -> None:
         """Apply the writes since the last call."""
         kind = self._kind
-        for place in range(self.position, len(log)):
-            change = log[place]
+        for position in range(self.position, len(log)):
+            change = log[position]
             if change[0] == kind:
                 self._move(change[1], change[2])
         self.position = len(log)
 
     def undo(self, log: list[Change], mark: int) -> None:
         """Undo the writes from position ``mark`` on."""
-        for place in range(self.position - 1, mark - 1, -1):
-            change = log[place]
+        for position in range(self.position - 1, mark - 1, -1):
+            change = log[position]
             if change[0] == self._kind:
                 self._move(change[2], change[1])
         self.position = min(self.position, mark)
@@ -95,17 +95,18 @@ class Delta:
 
 
 class Transaction(Reader):
-    """Writes on top of a store, which its own queries see. ``Store.begin`` and ``fork`` create it.
+    """A set of writes on top of a store. The transaction's queries see its own writes.
+    ``Store.begin`` and ``fork`` create it.
 
     Its writes get ``version`` and the cluster time ``now``, in seconds. Fields newer than
     ``format`` are left out, as some members do not know them.
     """
 
     __slots__ = (
+        "_count_changes",
         "_deltas",
         "_followers",
         "_format",
-        "_grown",
         "_log",
         "_overlays",
         "_priors",
@@ -141,7 +142,7 @@ class Transaction(Reader):
         self._priors: list[Change | None] = []  # for each write, the net change before it
         self._deltas: dict[tuple[str, str], Delta] = {}
         self._followers: list[RollbackListener] = []
-        self._grown = dict.fromkeys(tables, 0)
+        self._count_changes = dict.fromkeys(tables, 0)  # by kind: created minus deleted objects
         self.based_on: int = based_on
         self.version: int = version
         self.now: float = now
@@ -165,7 +166,8 @@ class Transaction(Reader):
     # -- writing
 
     def create(self, obj: T, because: Reason) -> T:
-        """Add an object, and set its version and times. That needs no copy if it has them already.
+        """Add an object, and set its version and times. The object is not copied if it has these
+        values already.
 
         Raises:
             AlreadyExists: its id is taken, or its name if names of its kind are unique.
@@ -183,15 +185,15 @@ class Transaction(Reader):
         version, now = self.version, self.now
         if new.version != version or not new.created_at == now == new.updated_at:
             new = obj = stamped(obj, version, now, now)
-        self._grown[kind] += 1
+        self._count_changes[kind] += 1
         self._write(kind, id, prior, None, new, because)
         return obj
 
     def update(self, obj: T, because: Reason, *, expect: int | None = None) -> T:
-        """Replace the stored object by a changed one; returns what is stored then.
+        """Replace the stored object by ``obj``, and return the object that is now stored.
 
-        An object equal to the stored one writes nothing. ``expect`` is the version that the caller
-        read.
+        If ``obj`` equals the stored object, nothing is written. ``expect`` is the version that the
+        caller read.
 
         Raises:
             OutOfSequence: the stored version is not ``expect``.
@@ -226,8 +228,8 @@ class Transaction(Reader):
         """
         cls = obj.__class__
         new = copier_of(cls)(obj)
-        for name, content in changes.items():
-            setattr(new, name, content)
+        for name, value in changes.items():
+            setattr(new, name, value)
         new.version = self.version
         new.updated_at = self.now
         set_class(new, cls)
@@ -240,14 +242,14 @@ class Transaction(Reader):
         current = prior[2] if prior is not None else self._tables[kind].rows.get(id)
         if current is None:
             raise NotFound(f"{kind} {id} not found")
-        self._grown[kind] -= 1
+        self._count_changes[kind] -= 1
         self._write(kind, id, prior, current, None, because)
 
     def replay(self, writes: Iterable[Change]) -> None:
         """Repeat the writes of another transaction that began on the same state."""
         for change in writes:
             kind, old, new, because = change
-            self._grown[kind] += (new is not None) - (old is not None)
+            self._count_changes[kind] += (new is not None) - (old is not None)
             self._write(kind, change.id, self._overlays[kind].get(change.id), old, new, because)
 
     def _write(
@@ -300,14 +302,14 @@ class Transaction(Reader):
         for delta in self._deltas.values():
             delta.undo(log, mark)
         del self._sizes[mark + 1 :]
-        self._sizer = None  # it remembers specs that the undone writes had
+        self._sizer = None  # it may have cached specs from the undone writes
         while len(log) > mark:
             change, prior = log.pop(), self._priors.pop()
             kind = change[0]
             if change[1] is None:
-                self._grown[kind] -= 1
+                self._count_changes[kind] -= 1
             elif change[2] is None:
-                self._grown[kind] += 1
+                self._count_changes[kind] += 1
             if prior is None:
                 del self._overlays[kind][change.id]
             else:
@@ -331,7 +333,7 @@ class Transaction(Reader):
     @property
     def room(self) -> int:
         """The number of writes that the turn has left; at most 0 once it has ``bytes_max`` bytes.
-        Negative after a request that was larger."""
+        It is negative after a request that needed more writes than were left."""
         room = self.changes_max - len(self._log)
         if room > 0 and self.bytes_max is not None and self.size >= self.bytes_max:
             return 0
@@ -396,7 +398,7 @@ class Transaction(Reader):
                 yield change[2]
 
     def count(self, kind: str) -> int:
-        return len(self._tables[kind].rows) + self._grown[kind]
+        return len(self._tables[kind].rows) + self._count_changes[kind]
 
     def oldest_requests(self) -> Iterator[RequestRecord]:
         """Yield the request records, oldest first."""

@@ -18,15 +18,15 @@ from pyswarm.store.change import Change, Commit
 from pyswarm.store.sizes import retained_size
 
 HISTORY_CHANGES_MAX = 100_000
-"""Changes kept in the history, about 10 MB beyond the objects themselves."""
+"""The most changes that the history keeps. They take about 10 MB beyond the objects themselves."""
 
 HISTORY_BYTES_MAX = 16 * 1024 * 1024
-"""Bytes of replaced and removed objects that the history keeps in memory, beyond those of its
+"""The most bytes of replaced and removed objects that the history keeps in memory, not counting its
 newest commit."""
 
 WATCHES_MAX = 10_000
-"""The maximum number of open watches. Each commit wakes all of them, so this limits its
-duration."""
+"""The maximum number of open watches. Each commit wakes all of them, so this limits the duration of
+a commit."""
 
 
 class CommitHistory:
@@ -87,10 +87,10 @@ class CommitHistory:
 
     def since(self, cursor: int, count: int) -> list[Commit] | None:
         """Return at most ``count`` commits from ``cursor`` on; None if some were dropped."""
-        place = cursor - self._dropped
-        if place < self._first:
+        position = cursor - self._dropped
+        if position < self._first:
             return None
-        return self._commits[place : place + count]
+        return self._commits[position : position + count]
 
     def after(self, version: int) -> list[Commit]:
         """Return the commits after ``version`` that are still kept, oldest first."""
@@ -134,8 +134,9 @@ class Watch:
         """Return the commits since the last call, at most ``count``, oldest first. The result
         is empty only if none is left.
 
-        With ``kinds``, other changes are left out, and so are commits without any of these. Raises
-        :class:`~pyswarm.errors.Compacted`, and closes the watch, if it has fallen too far behind.
+        With ``kinds``, other changes are left out, and so are commits that have no change of these
+        kinds. Raises :class:`~pyswarm.errors.Compacted`, and closes the watch, if it has fallen too
+        far behind.
         """
         while True:
             commits = None if self._ended else self._history.since(self._cursor, count)
