@@ -17,7 +17,7 @@ from pyswarm.model.specs import ContainerSpec, Healthcheck
 
 @exported_by("pyswarm.testing")
 class Behaviours(Protocol):
-    """The tasks that the checks need, in the form that an executor takes."""
+    """The tasks that the checks need, as specs that the executor under test can run."""
 
     def exits(self, code: int) -> ContainerSpec:
         """Return a task that ends at once with this exit code."""
@@ -32,7 +32,8 @@ class Behaviours(Protocol):
         ...
 
     def ignores_stop(self, line: str) -> ContainerSpec:
-        """Return a task that ignores requests to stop, and prints a line once it does."""
+        """Return a task that ignores requests to stop, and prints a line as soon as it ignores
+        them."""
         ...
 
     def shows_env(self, name: str) -> ContainerSpec:
@@ -44,7 +45,8 @@ class Behaviours(Protocol):
         ...
 
     def checked(self, line: str, variable: str) -> ContainerSpec:
-        """Return ``runs`` with a health check that succeeds if this variable is ``well``."""
+        """Return the task of :meth:`runs`, with a health check that succeeds if this variable is
+        ``well``."""
         ...
 
     def release(self) -> None:

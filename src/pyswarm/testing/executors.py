@@ -47,18 +47,19 @@ from pyswarm.testing.behaviours import (
 )
 
 CHECK_SECONDS_MAX = 120.0
-"""The timeout of a check. None needs a second of work, but the machine may be busy."""
+"""The timeout of a check. No check needs even a second of work, but the machine may be busy."""
 
 MakeExecutor = Callable[[], Executor]
 
 
 @attrs.define
 class Bench:
-    """One executor under test, with the tasks that it can run."""
+    """The test fixture that each check receives: the executor under test, the behaviours that it
+    can run, and helpers that create and observe tasks."""
 
     executor: Executor
     behaviours: Behaviours
-    made: int = 0
+    made: int = 0  # the number of tasks created so far
 
     def task(
         self,
@@ -68,7 +69,7 @@ class Bench:
         env: tuple[str, ...] = (),
         files: tuple[TaskFile, ...] = (),
     ) -> TaskContext:
-        """Return a task with an id of its own."""
+        """Return the context of a new task, with a unique id."""
         self.made += 1
         container = attrs.evolve(container, stop_grace_period=grace, env=env)
         task = Task(
@@ -221,14 +222,14 @@ async def keeps_what_a_task_prints(bench: Bench) -> None:
     assert sorted(line.time for line in followed) == [line.time for line in followed]
     await bench.executor.wait(id)
 
-    async def told(**options: object) -> list[LogLine]:
+    async def read_logs(**options: object) -> list[LogLine]:
         return [line async for line in bench.executor.logs(id, **options)]  # type: ignore[arg-type]
 
-    assert await told() == followed
-    assert await told(tail=2) == followed[2:]
-    assert await told(tail=0) == []
-    assert await told(tail=9, follow=True) == followed
-    assert await told(since=followed[-1].time + 1) == []
+    assert await read_logs() == followed
+    assert await read_logs(tail=2) == followed[2:]
+    assert await read_logs(tail=0) == []
+    assert await read_logs(tail=9, follow=True) == followed
+    assert await read_logs(since=followed[-1].time + 1) == []
 
 
 async def shows_lines_as_they_come(bench: Bench) -> None:
@@ -247,24 +248,28 @@ async def shows_lines_as_they_come(bench: Bench) -> None:
 
 async def follows_from_before_the_start(bench: Bench) -> None:
     """Check that a log can be followed before its task starts."""
-    task, never = bench.task(bench.behaviours.says("a", "b")), bench.task(bench.behaviours.exits(0))
+    task, unstarted = (
+        bench.task(bench.behaviours.says("a", "b")),
+        bench.task(bench.behaviours.exits(0)),
+    )
     printed: dict[str, list[bytes]] = {}
 
     async def follow(id: str) -> None:
         printed[id] = [line.data async for line in bench.executor.logs(id, follow=True)]
 
     async with trio.open_nursery() as nursery:
-        for context in (task, never):
+        for context in (task, unstarted):
             await bench.executor.prepare(context)
             nursery.start_soon(follow, context.id)
         await trio.testing.wait_all_tasks_blocked()
         await bench.executor.start(task.id)
-        await bench.executor.shutdown(never.id)
-    assert printed == {task.id: [b"a", b"b"], never.id: []}
+        await bench.executor.shutdown(unstarted.id)
+    assert printed == {task.id: [b"a", b"b"], unstarted.id: []}
 
 
 async def stops_what_listens(bench: Bench) -> None:
-    """Check that ``shutdown`` returns as soon as a task obeys it."""
+    """Check that ``shutdown`` returns as soon as the task exits, without waiting for the grace
+    period."""
     id = await bench.running(grace=CHECK_SECONDS_MAX * 2)
     await bench.executor.shutdown(id)
     await bench.executor.wait(id)
@@ -338,7 +343,8 @@ async def hands_over_files(bench: Bench) -> None:
 
 
 async def probes_health(bench: Bench) -> None:
-    """Check executors that can probe; others leave health checks to their engine."""
+    """Check that ``probe`` reports a task's health. An executor without ``probe`` passes, since it
+    leaves health checks to its engine."""
     executor = bench.executor
     if not isinstance(executor, Prober):
         return

@@ -1,8 +1,8 @@
-"""A sample of every field of a container, and the check that an executor treats it as it declares.
+"""Checks that an executor treats each field of a container spec as the executor declares.
 
-An executor may declare ``honours``, a table of what it does with each field (see
+An executor may declare ``honours``, its table of support levels for the fields (see
 :mod:`pyswarm.executors.field_support`). It must then accept a task that sets supported or ignored
-fields, and reject one that sets an unsupported field, with an error that names the field.
+fields, and reject a task that sets an unsupported field, with an error that names the field.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import MountType
 from pyswarm.testing.executors import Bench
 
-HERE = "/usr"
+HERE = "/usr"  # the source of the sample bind mounts: a directory that exists on every host
 
 
 def _bind(*, read_only: bool = False, **options: object) -> dict[str, object]:
@@ -45,7 +45,7 @@ def _volume(**options: object) -> dict[str, object]:
     return {"mounts": (Mount("/mnt", "vol", volume=mount_options),)}
 
 
-def _mounted() -> dict[str, object]:
+def _volume_with_driver_options() -> dict[str, object]:
     options = VolumeOptions(driver_options={"type": "tmpfs", "device": "tmpfs"})
     return {"mounts": (Mount("/mnt", "mounted", volume=options),)}
 
@@ -103,7 +103,7 @@ SAMPLES: Mapping[str, dict[str, object]] = {
     "mounts.volume.no_copy": _volume(no_copy=True),
     "mounts.volume.labels": _volume(labels={"a": "b"}),
     "mounts.volume.driver": _volume(driver="local"),
-    "mounts.volume.driver_options": _mounted(),
+    "mounts.volume.driver_options": _volume_with_driver_options(),
     "mounts.volume.subpath": _volume(subpath="."),
     "mounts.tmpfs.size_bytes": _tmpfs(size_bytes=4096),
     "mounts.tmpfs.mode": _tmpfs(mode=0o700),
@@ -115,31 +115,36 @@ SAMPLES: Mapping[str, dict[str, object]] = {
     "privileges.apparmor_mode": _privileges(apparmor_mode="disabled"),
     "privileges.no_new_privileges": _privileges(no_new_privileges=True),
 }
-"""The container arguments that set each field. Resource limits are not part of a container spec."""
+"""For each field, sample arguments of ``ContainerSpec`` that set it. Resource limits are not part
+of a container spec."""
 
 LOOKED_AT_ELSEWHERE = (
     *("image", "command", "args", "healthcheck", "user", "groups"),
     "mounts.bind.propagation",
 )
-"""Fields that the other samples build on, or whose treatment depends on the executor's host."""
+"""The fields that :func:`treats_fields_as_declared` skips, because the other samples build on them,
+or because their treatment depends on the executor's host."""
 
 
 async def treats_fields_as_declared(bench: Bench) -> None:
     """Check an executor that declares ``honours``.
 
-    One task sets all fields that should be accepted. If it fails, one task for each field finds the
-    wrong one."""
+    A single task sets all fields that should be accepted. If that task fails, each field is tried
+    in a separate task, to find the field at fault. Each field that should be rejected always gets a
+    separate task."""
     declared = bench.executor.honours if isinstance(bench.executor, DeclaresFields) else None
     if declared is None:
         return
     names = [name for name in SAMPLES if name not in LOOKED_AT_ELSEWHERE]
-    taken = [name for name in names if str(declared[name]) != "refused"]
+    accepted = [name for name in names if str(declared[name]) != "refused"]
     try:
-        await _check_task(bench, "everything", _task(bench, _combined_arguments(taken)), "honoured")
+        await _check_task(
+            bench, "everything", _task(bench, _combined_arguments(accepted)), "honoured"
+        )
     except (AssertionError, TaskFailed):
-        taken = []
+        accepted = []
     for name in names:
-        if name not in taken:
+        if name not in accepted:
             await _check_task(bench, name, _task(bench, SAMPLES[name]), str(declared[name]))
 
 
@@ -152,7 +157,9 @@ def _combined_arguments(names: Iterable[str]) -> dict[str, object]:
         for key, value in SAMPLES[name].items():
             if isinstance(value, Privileges):
                 values = attrs.asdict(value, recurse=False)
-                privileges |= {one: values[one] for one in values if values[one] != _DEFAULTS[one]}
+                privileges |= {
+                    field: values[field] for field in values if values[field] != _DEFAULTS[field]
+                }
             elif key == "mounts":
                 [mount] = cast("tuple[Mount]", value)
                 mounts.append(attrs.evolve(mount, target=f"{mount.target}{len(mounts)}"))

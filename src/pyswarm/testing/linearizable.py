@@ -6,8 +6,8 @@ between its beginning and its end so that every read returns the value written l
 Wing, 1990). An operation of unknown outcome may have its moment at any later time, or never.
 
 The search is Wing and Gong's with Lowe's memoization: take an operation that began before every
-other pending one ended, check that it fits, and continue; never visit the same state (operations
-taken, value) twice.
+other pending operation ended, check that it agrees with the register's value, and continue; never
+visit the same state (operations taken, value) twice.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ class Operation:
 def is_linearizable(history: Sequence[Operation], initial: object = None) -> bool:
     """Return whether ``history`` is linearizable."""
     operations = sorted(history, key=lambda operation: operation.begin)
-    must = 0
+    required = 0
     for position, operation in enumerate(operations):
         assert operation.kind in ("write", "read")
         if operation.end is not None:
-            must |= 1 << position
+            required |= 1 << position
     seen: set[tuple[int, object]] = set()
     stack: list[tuple[int, object]] = [(0, initial)]
     while stack:
         taken, value = stack.pop()
-        if taken & must == must:
+        if taken & required == required:
             return True
         if (taken, value) in seen:
             continue
@@ -54,7 +54,7 @@ def is_linearizable(history: Sequence[Operation], initial: object = None) -> boo
 def next_states(
     operations: Sequence[Operation], taken: int, value: object
 ) -> list[tuple[int, object]]:
-    """Return the states after each operation that began before any pending one ended."""
+    """Return the states after each operation that began before any pending operation ended."""
     states: list[tuple[int, object]] = []
     first_end: int | None = None
     for position, operation in enumerate(operations):

@@ -1,7 +1,7 @@
 """A whole swarm in one process, for tests and demonstrations.
 
 ``async with LocalSwarm(managers=3, workers=2) as swarm`` creates a swarm on ``node-1``, joins the
-other managers and then the workers, and is ready when all nodes are. Each node is a real one, with
+other managers and then the workers, and is ready when all nodes are. Each node is a real node, with
 its own identity, replica, executor and disk; only the network is in memory. A node can crash, as if
 its process and its tasks had been killed, and start again from its disk; the network can be
 partitioned and healed (``swarm.network``).
@@ -119,7 +119,7 @@ class RestartOptions(SharedOptions, total=False):
 class LocalSwarm(ApiObject, Closeable):
     """A swarm in this process, for ``async with`` or :meth:`start`, under asyncio or trio.
 
-    ``executor`` is ``"callable"`` (async functions, those in ``images``; the default),
+    ``executor`` is ``"callable"`` (the async functions in ``images``; the default),
     ``"process"`` (OS processes, Linux), or a function that makes a node's executor from its name.
     ``state_dir`` is a directory for the nodes' state; None keeps it in memory, where it also
     survives a crash of its node. ``labels`` are engine labels by node name.
@@ -213,7 +213,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Return a swarm that has the nodes, services and plug-ins of ``fleet`` once it is started.
 
         It repeats the fleet's changes in order, and comes to rest after each. Nodes are named by
-        their host names. If the fleet has no manager, a drained one named ``fleet-manager`` is
+        their host names. If the fleet has no manager, a drained manager named ``fleet-manager`` is
         added. A task runs the function that ``images`` has for its image, or else stays idle until
         it is stopped. The other arguments are those of the constructor.
 
@@ -337,9 +337,9 @@ class LocalSwarm(ApiObject, Closeable):
     async def run_on_managers(self, application: Application) -> None:
         """Run ``application(cluster)`` on each manager, and again whenever a manager starts.
 
-        This stands for the program that embeds each node: it is cancelled when its node crashes or
-        stops. If it returns a context manager, such as ``cluster.controller(…)``, that is entered
-        for as long. An exception from it ends the swarm's block.
+        ``application`` stands for the program that embeds each node, so it is cancelled when its
+        node crashes or stops. If it returns a context manager, such as ``cluster.controller(…)``,
+        the context stays entered until then. An exception from it ends the swarm's block.
         """
         self._applications.append(application)
         for node in self._running.values():
@@ -485,11 +485,11 @@ class LocalSwarm(ApiObject, Closeable):
                 for name in others[len(managers) :]:
                     nursery.start_soon(self._join, name, "worker")
 
-    async def _join(self, name: str, role: str, **more: object) -> Cluster:
+    async def _join(self, name: str, role: str, **extra_options: object) -> Cluster:
         managers = [node for node in self.managers if node.is_manager]
         token = await managers[0].join_token(role)
         addrs = [node.addr for node in managers]
-        options = {**self._options_of(name), "state_dir": self._states[name], **more}
+        options = {**self._options_of(name), "state_dir": self._states[name], **extra_options}
         return await self._start(name, Cluster.join(addrs, token, **options))
 
     def _options_of(self, name: str) -> dict[str, Any]:
@@ -574,7 +574,7 @@ class _Node:
         try:
             await call_user(run)
         except SwarmError:
-            if not self.cluster._member.has_stopped:  # else the program would have died with it
+            if not self.cluster._member.has_stopped:  # a real program would have died with its node
                 raise
 
     async def stop(self) -> None:

@@ -1,8 +1,8 @@
 """Conformance checks for custom storage, IPAM drivers, transports, CAs and secret drivers.
 
-Each check tests the rules of its protocol. The first three then use the part in a real swarm in
-this process. A check raises ``AssertionError`` with the rule that was broken, and works under
-asyncio and trio. :mod:`.executors` has the checks for executors.
+Each check tests the rules of its protocol. The checks for storage, IPAM drivers and transports then
+use the part in a real swarm in this process. A check raises ``AssertionError`` with the rule that
+was broken, and works under asyncio and trio. :mod:`.executors` has the checks for executors.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from pyswarm.secretstore import check_payload_size
 from pyswarm.storage import Storage
 
 CHECK_SECONDS_MAX = 120.0
-"""The timeout of a check. None needs more than a few seconds, but the machine may be busy."""
+"""The timeout of a check. No check needs more than a few seconds, but the machine may be busy."""
 
 LARGE_BYTES = 4 * 1024 * 1024  # the snapshot of a swarm with some ten thousand tasks
 
 
-def _expect(holds: bool, rule: str) -> None:
-    if not holds:
+def _expect(condition: bool, rule: str) -> None:
+    if not condition:
         raise AssertionError(rule)
 
 
 async def _run(check: Callable[[], Awaitable[None]]) -> None:
-    async def limited() -> None:
+    async def with_timeout() -> None:
         with trio.move_on_after(CHECK_SECONDS_MAX) as scope:
             try:
                 await check()
@@ -48,7 +48,7 @@ async def _run(check: Callable[[], Awaitable[None]]) -> None:
                 raise AssertionError(f"the check failed: {error}") from error
         _expect(not scope.cancelled_caught, f"the check took over {CHECK_SECONDS_MAX:g} s")
 
-    await run_under_trio(limited)
+    await run_under_trio(with_timeout)
 
 
 async def check_storage(connect: Callable[[], Storage]) -> None:
@@ -58,9 +58,11 @@ async def check_storage(connect: Callable[[], Storage]) -> None:
     The check cannot tell whether a write is atomic and durable when the power fails.
     """
 
-    async def write(changes: Mapping[str, bytes | None], then: dict[str, bytes], rule: str) -> None:
+    async def write(
+        changes: Mapping[str, bytes | None], expected: dict[str, bytes], rule: str
+    ) -> None:
         await trio.to_thread.run_sync(connect().write, changes)
-        _expect(dict(await trio.to_thread.run_sync(connect().load)) == then, rule)
+        _expect(dict(await trio.to_thread.run_sync(connect().load)) == expected, rule)
 
     async def check() -> None:
         _expect(not await trio.to_thread.run_sync(connect().load), "the storage must start empty")

@@ -49,11 +49,13 @@ async def _refusal(bench: Bench, container: ContainerSpec) -> str:
 
 
 async def wants_a_command(bench: Bench) -> None:
+    """Check that a task without a command is rejected."""
     container = attrs.evolve(_shell(bench, ""), command=())
     assert await _refusal(bench, container) == "No command specified"
 
 
 async def works_where_it_is_told(bench: Bench) -> None:
+    """Check that ``dir`` sets the working directory, and that the default is not shared."""
     assert await bench.run(_shell(bench, "pwd", dir="/")) == ["/"]
     script = "test -e mine && echo shared; touch mine && echo writable"
     for _ in range(2):  # each task works in a directory of its own
@@ -61,6 +63,7 @@ async def works_where_it_is_told(bench: Bench) -> None:
 
 
 async def keeps_volumes(bench: Bench) -> None:
+    """Check that a named volume keeps its files from one task to the next."""
     volume = (Mount("/data", "kit-volume"),)
     write, read = "echo kept > ${PYSWARM_MOUNT_1:?}/f", "cat ${PYSWARM_MOUNT_1:?}/f"
     await bench.run(_shell(bench, write, mounts=volume))
@@ -90,12 +93,14 @@ def _declared(bench: Bench) -> Mapping[str, object]:
 
 
 async def forgets_volumes_without_a_name(bench: Bench) -> None:
+    """Check that each task gets a new, empty anonymous volume."""
     script = "ls -A ${PYSWARM_MOUNT_1:?}; touch ${PYSWARM_MOUNT_1:?}/f && echo written"
     for _ in range(2):
         assert await bench.run(_shell(bench, script, mounts=(Mount("/data"),))) == ["written"]
 
 
 async def gives_memory_to_write_to(bench: Bench) -> None:
+    """Check that a tmpfs mount is writable, and empty for each task."""
     mounts = (Mount("/tm", type=MountType.TMPFS),)
     script = "ls -A ${PYSWARM_MOUNT_1:?}; touch ${PYSWARM_MOUNT_1:?}/f && echo written"
     for _ in range(2):
@@ -103,6 +108,7 @@ async def gives_memory_to_write_to(bench: Bench) -> None:
 
 
 async def binds_what_is_there(bench: Bench) -> None:
+    """Check that a bind mount shows its source, and that a missing source is rejected."""
     bind_mounts = (Mount("/mnt", "/", type=MountType.BIND),)
     assert "etc" in await bench.run(_shell(bench, "ls ${PYSWARM_MOUNT_1:?}", mounts=bind_mounts))
     missing = (Mount("/mnt", "/proc/nonexistent", type=MountType.BIND),)
@@ -112,12 +118,14 @@ async def binds_what_is_there(bench: Bench) -> None:
 
 
 async def sets_limits(bench: Bench) -> None:
+    """Check that soft and hard ulimits apply."""
     limits = (Ulimit("nofile", 99, 199),)
     script = "ulimit -Sn; ulimit -Hn"
     assert await bench.run(_shell(bench, script, ulimits=limits)) == ["99", "199"]
 
 
 async def heeds_the_stop_signal(bench: Bench) -> None:
+    """Check that ``shutdown`` sends the task's ``stop_signal``."""
     script = "trap 'exit 9' USR1; echo ready; while :; do sleep 60 & wait; done"
     id = await bench.start(_shell(bench, script, stop_signal="SIGUSR1"), grace=1000.0)
     await bench.line(id, "ready")
@@ -126,6 +134,7 @@ async def heeds_the_stop_signal(bench: Bench) -> None:
 
 
 async def names_generic_resources(bench: Bench) -> None:
+    """Check that assigned generic resources appear in ``DOCKER_RESOURCE_*`` variables."""
     generic = (GenericResource("gpu", names=("u1", "u2")), GenericResource("fpga", 3))
     script = "echo $DOCKER_RESOURCE_GPU $DOCKER_RESOURCE_FPGA"
     context = bench.task(_shell(bench, script))
@@ -143,6 +152,7 @@ async def _printed(bench: Bench, task: TaskContext) -> list[str]:
 
 
 async def counts_what_it_uses(bench: Bench) -> None:
+    """Check that ``stats`` reports a task's processes and memory."""
     id = await bench.start(_shell(bench, "sleep 1000 & echo ready; wait"))
     await bench.line(id, "ready")
     usage = await bench.executor.stats(id)
@@ -152,7 +162,7 @@ async def counts_what_it_uses(bench: Bench) -> None:
 
 
 async def runs_commands(bench: Bench) -> None:
-    """This check and those below pass if the executor lacks the ability."""
+    """Check the streams and exit code of ``execute``, if the executor has that method."""
     executor = bench.executor
     if not isinstance(executor, RunsCommands):
         return
@@ -171,6 +181,7 @@ async def runs_commands(bench: Bench) -> None:
 
 
 async def lists_processes(bench: Bench) -> None:
+    """Check that ``processes`` lists all of a task's processes, if the executor has that method."""
     executor = bench.executor
     if isinstance(executor, ListsProcesses):
         id = await bench.start(_shell(bench, "sleep 1000 & echo ready; wait"))
@@ -179,6 +190,7 @@ async def lists_processes(bench: Bench) -> None:
 
 
 async def takes_signals(bench: Bench) -> None:
+    """Check that ``signal`` delivers a signal and rejects an unknown name, if it exists."""
     executor = bench.executor
     if not isinstance(executor, TakesSignals):
         return
@@ -195,6 +207,7 @@ async def takes_signals(bench: Bench) -> None:
 
 
 async def manages_volumes(bench: Bench) -> None:
+    """Check that volumes can be created, listed and removed, if the executor manages volumes."""
     executor = bench.executor
     if not isinstance(executor, HasVolumes):
         return
@@ -219,7 +232,8 @@ async def manages_volumes(bench: Bench) -> None:
 
 
 async def attaches_to_what_runs(bench: Bench) -> None:
-    """Check that a task with a terminal keeps reading when a client detaches and returns."""
+    """Check that a task with a terminal keeps reading when a client detaches and attaches again, if
+    the executor has ``attach``."""
     executor = bench.executor
     if not isinstance(executor, AttachesToTasks):
         return
@@ -254,6 +268,7 @@ async def _read(streams: Execution, until: bytes = b"") -> bytes:
 
 
 async def copies_files(bench: Bench) -> None:
+    """Check ``copy_in`` and ``copy_out``, if the executor has these methods."""
     executor = bench.executor
     if not isinstance(executor, CopiesFiles):
         return
@@ -266,14 +281,17 @@ async def copies_files(bench: Bench) -> None:
         archive.addfile(file, io.BytesIO(b"here\n"))
     await executor.copy_in(id, "/tmp", sent.getvalue())
     await bench.line(id, "here")
-    found = b"".join([part async for part in executor.copy_out(id, "/tmp/kit")])
-    with tarfile.open(fileobj=io.BytesIO(found)) as archive:
+    received = b"".join([part async for part in executor.copy_out(id, "/tmp/kit")])
+    with tarfile.open(fileobj=io.BytesIO(received)) as archive:
         member = archive.getmember("kit/go")
         content = archive.extractfile(member)
         assert content is not None and content.read() == b"here\n"
         assert member.mode & 0o777 == 0o640
     for missing in ("/no/such", "/tmp/kit/none"):
-        for copied in (anext(executor.copy_out(id, missing)), executor.copy_in(id, missing, found)):
+        for copied in (
+            anext(executor.copy_out(id, missing)),
+            executor.copy_in(id, missing, received),
+        ):
             try:
                 await copied
             except NotFound:

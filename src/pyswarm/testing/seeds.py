@@ -59,19 +59,19 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marker = metafunc.definition.get_closest_marker(MARKER)
     if marker is None:
         return
-    only, number = (metafunc.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
+    only_seed, count = (metafunc.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
     try:
-        usual, loop = _marker_arguments(*marker.args, **marker.kwargs)
+        default_count, loop = _marker_arguments(*marker.args, **marker.kwargs)
         if loop is not None and not inspect.iscoroutinefunction(metafunc.function):
             raise TypeError("loop applies only to an `async def` test")
-        seeds = range(usual if number is None else _number_of_seeds(number))
+        seeds = range(default_count if count is None else _number_of_seeds(count))
     except TypeError as error:
         pytest.fail(
             f"{MARKER}(seeds=N, loop=…) on {metafunc.definition.name}: {error}", pytrace=False
         )
     if SEED not in metafunc.fixturenames:
         metafunc.fixturenames.append(SEED)
-    metafunc.parametrize(SEED, seeds if only is None else [only], ids="seed{}".format)
+    metafunc.parametrize(SEED, seeds if only_seed is None else [only_seed], ids="seed{}".format)
 
 
 def _seed_of(item: pytest.Item) -> int | None:

@@ -37,17 +37,19 @@ def _at_most_one(choices: Sequence[str]) -> st.SearchStrategy[list[str]]:
 def nodes(
     *, labels: Mapping[str, Sequence[str]] = LABELS, min_size: int = 1, max_size: int = 8
 ) -> st.SearchStrategy[list[Node]]:
-    """Generate lists of workers named ``node-1``, ``node-2`` and so on. Each has any of ``labels``,
-    with one of the listed values."""
-    keys: st.SearchStrategy[Any] = st.fixed_dictionaries(
+    """Generate lists of workers named ``node-1``, ``node-2`` and so on. Each worker has a random
+    subset of ``labels``, each with one of the listed values."""
+    arguments: st.SearchStrategy[Any] = st.fixed_dictionaries(
         {
             "cpus": st.sampled_from([4, 1, 2, 8]),
             "memory": st.sampled_from(["8g", "2g", "32g"]),
             "labels": _some_of(labels),
         }
     )
-    return st.lists(keys, min_size=min_size, max_size=max_size).map(
-        lambda found: [placement.node(f"node-{n}", **fields) for n, fields in enumerate(found, 1)]
+    return st.lists(arguments, min_size=min_size, max_size=max_size).map(
+        lambda examples: [
+            placement.node(f"node-{n}", **fields) for n, fields in enumerate(examples, 1)
+        ]
     )
 
 
@@ -59,8 +61,8 @@ def services(
     max_size: int = 4,
 ) -> st.SearchStrategy[list[ServiceSpec]]:
     """Generate lists of replicated and global services named ``service-1``, ``service-2`` and so
-    on. Their constraints and preferences refer to ``node_labels``, and they have any of
-    ``labels``."""
+    on. Their constraints and preferences refer to ``node_labels``, and each service has a random
+    subset of ``labels``."""
     constraints = [
         f"node.labels.{key}{operator}{value}"
         for key, values in node_labels.items()
@@ -78,13 +80,13 @@ def services(
         "preferences": _at_most_one([f"spread=node.labels.{key}" for key in node_labels]),
         "max_replicas_per_node": st.integers(1, 3),
     }
-    keys: st.SearchStrategy[Any] = st.one_of(
+    arguments: st.SearchStrategy[Any] = st.one_of(
         st.fixed_dictionaries({"replicas": st.integers(1, 8)}, optional=common | replicated),
         st.fixed_dictionaries({"mode": st.just("global")}, optional=common),
     )
-    return st.lists(keys, min_size=min_size, max_size=max_size).map(
-        lambda found: [
-            placement.service(f"service-{n}", **fields) for n, fields in enumerate(found, 1)
+    return st.lists(arguments, min_size=min_size, max_size=max_size).map(
+        lambda examples: [
+            placement.service(f"service-{n}", **fields) for n, fields in enumerate(examples, 1)
         ]
     )
 

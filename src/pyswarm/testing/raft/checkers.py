@@ -1,5 +1,6 @@
-"""The invariants of every history of a Raft cluster (dissertation, figure 3.2).
+"""The invariants of every history of a Raft cluster.
 
+They are those of figure 3.2 in Ongaro's dissertation, *Consensus: Bridging Theory and Practice*.
 One object watches all members: it receives every Ready and every change of role, and raises
 :class:`Violation`.
 """
@@ -14,7 +15,7 @@ class Violation(AssertionError):
 
 
 class Checkers:
-    """Remembers the history; each ``check_*`` is one property."""
+    """Remembers the history; each ``check_*`` method checks one property."""
 
     def __init__(self) -> None:
         self.leader_of: dict[int, MemberID] = {}

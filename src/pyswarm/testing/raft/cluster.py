@@ -29,7 +29,7 @@ from pyswarm.raft.message import TimeoutNow
 from pyswarm.raft.storedlog import StoredLog
 
 EPOCH = 1
-ROUNDS_MAX = 200  # members that are still busy after this many exchanges will always be
+ROUNDS_MAX = 200  # members that are still busy after this many rounds will never stabilize
 
 
 class LocalMember:
@@ -43,7 +43,7 @@ class LocalMember:
         self.applied: list[Entry] = []
         self.reads: list[tuple[object, int]] = []
         self.aborted_reads: list[object] = []
-        self.lives = 0
+        self.lives = 0  # how often the member has been started
 
     @property
     def commands(self) -> list[bytes]:
@@ -62,7 +62,8 @@ class LocalRaft:
         counts_starts: int | bool = False,
         **settings: int | bool,
     ) -> None:
-        """Create a cluster of ``voters`` and ``learners``; ``settings`` are RaftConfig's."""
+        """Create a cluster of ``voters`` and ``learners``; ``settings`` are fields of
+        ``RaftConfig``."""
         self.counts_starts: bool = bool(counts_starts)
         self.settings = settings
         self.nodes: dict[MemberID, LocalMember] = {}
@@ -94,7 +95,7 @@ class LocalRaft:
     # -- hosts
 
     def add(self, id: MemberID) -> None:
-        """Start a new member: an initial member, or one that joins and knows only the epoch."""
+        """Start a new member: an initial member, or a joining member that knows only the epoch."""
         config = RaftConfig(id=id, **self.settings)  # type: ignore[arg-type]
         disk = StoredLog() if id in self.founders else StoredLog(HardState(epoch=EPOCH))
         self.nodes[id] = LocalMember(config, disk)
@@ -112,7 +113,7 @@ class LocalRaft:
         node = self.nodes[id]
         disk = node.disk
         node.lives += 1
-        new = id in self.founders and not disk.entries and not disk.hard_state.term
+        is_new_founder = id in self.founders and not disk.entries and not disk.hard_state.term
         node.applied.clear()
         node.replica = Replica(
             node.config,
@@ -120,7 +121,7 @@ class LocalRaft:
             hard_state=disk.hard_state,
             snapshot=disk.snapshot,
             entries=tuple(disk.entries),
-            bootstrap=self.founders if new and disk.snapshot is None else None,
+            bootstrap=self.founders if is_new_founder and disk.snapshot is None else None,
             counts_starts=self.counts_starts,
         )
         node.pipeline = Pipeline(node.replica)
@@ -128,7 +129,8 @@ class LocalRaft:
     # -- the steps
 
     def process_ready(self, id: MemberID) -> Ready | None:
-        """Take one Ready: send what may leave at once, apply, and queue the rest for the disk."""
+        """Take one Ready: send the messages that need no sync, apply the committed entries, and
+        queue its writes for the disk."""
         node = self.nodes[id]
         ready = self[id].ready()
         if ready is None:

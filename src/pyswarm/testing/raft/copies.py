@@ -1,9 +1,9 @@
 """A fault of :mod:`~pyswarm.testing.raft.sim`: a host's disk is replaced by an older copy.
 
-Copies are made like backups, while a host is stopped. One host of a history starts from a copy,
-while all others run, are reachable and know its last start. They must detect the copy (see
-:mod:`pyswarm.raft.starts`), and the host stops permanently. Otherwise its vote could help to form a
-majority that lacks entries which the host had acknowledged.
+Copies are made like backups, while a host is stopped. At most once in a history, a host starts from
+a copy, while all other hosts run, are reachable and know of its last start. Those hosts must detect
+the copy (see :mod:`pyswarm.raft.starts`), and the host stops permanently. Otherwise its vote could
+help to form a majority that lacks entries which the host had acknowledged.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pyswarm.raft.storedlog import StoredLog
 from pyswarm.testing.raft.host import RaftHost
 
 COPIES_MAX = 8  # the most copies of one host; the oldest are dropped
-STEADY_MS = 1_000  # without other faults: longer than the shortest election timeout
+STEADY_MS = 1_000  # how long other faults pause: longer than the shortest election timeout
 
 
 class OldCopies:
@@ -55,7 +55,8 @@ class OldCopies:
 
 
 def settled_members(hosts: Sequence[RaftHost]) -> list[RaftHost] | None:
-    """Return the hosts of all members, if all run, agree on the membership, and can lose one."""
+    """Return the hosts of all members, if all run, agree on the membership, and keep a quorum
+    without one voter."""
     replicas = [host.replica for host in hosts if host.replica is not None]
     if not replicas:
         return None

@@ -28,7 +28,7 @@ class Faults:
     """Chance that a new leader is isolated before its first entries reach all members."""
     compact_entries: int = 30
     full_ms: int = 0
-    """Mean time between two disks that are full for a while."""
+    """Mean time between two faults that fill a disk for a while."""
     old_copy_ms: int = 0
     """Mean time until a disk is replaced by an older copy, once in a history."""
 
@@ -104,7 +104,7 @@ class RaftHost:
         self.tick_ms = TICK_MS
 
     def load(self, snapshot: Snapshot | None) -> None:
-        """Replace the register by the snapshot's."""
+        """Restore the register from ``snapshot``."""
         data = b"".join(snapshot.chunks) if snapshot else b""
         self.log = [line for line in data.split(b"\n") if line]
         self.value = self.log[-1] if self.log else None

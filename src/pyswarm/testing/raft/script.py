@@ -17,7 +17,7 @@ with exit code 2, and a message that names the file and the line.
 =========================================== ====================================================
 command                                     what it does
 =========================================== ====================================================
-``add-nodes N [learners=M] [setting=V ...]`` founds a cluster; settings are RaftConfig's
+``add-nodes N [learners=M] [setting=V ...]`` founds a cluster; settings as in RaftConfig
 ``add-node ID``                             starts the host of a member that was added
 ``campaign ID``                             starts an election
 ``propose ID DATA ...``                     proposes commands
@@ -154,8 +154,10 @@ class Script:
         if command is None:
             raise ScriptError(f"unknown command {name!r}")
         words = CommandArguments(rest, self.cluster.nodes)
-        strange = [] if command.options is None else sorted(set(words.named) - {*command.options})
-        if strange or not command.least <= len(words.plain) <= command.most:
+        unknown_options = (
+            [] if command.options is None else sorted(set(words.named) - {*command.options})
+        )
+        if unknown_options or not command.least <= len(words.plain) <= command.most:
             raise ScriptError(f"usage: {name} {command.text}".rstrip())
         try:
             command.handler(self, words)

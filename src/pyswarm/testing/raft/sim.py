@@ -5,7 +5,7 @@ them. Messages are lost, duplicated, delayed and reordered; links break in one d
 crash at any moment and lose what was not synced (or keep a part of it); disks stall, or are full
 for a while (then the member steps down, and tries again); members are added, promoted, demoted and
 removed, leadership is transferred, logs are compacted; a disk is replaced by an older copy. These
-properties must always hold (dissertation, figure 3.2):
+properties must always hold (Ongaro, *Consensus: Bridging Theory and Practice*, figure 3.2):
 
 - *election safety*: a term has at most one leader;
 - *log matching*: entries of the same index and term are the same, and so are their predecessors;
@@ -43,7 +43,8 @@ from pyswarm.testing.raft.host import TICK_MS, Faults, RaftHost
 from pyswarm.testing.raft.world import ELECTION_HEARTBEATS, EPOCH as EPOCH, RaftWorld
 
 FULL_RETRY_MS = round(1000 * RETRY_SECONDS)  # how often a member with a full disk tries again
-HEAL_MS = 8_000  # to agree after the faults: several elections and a snapshot
+# the time to converge after the faults: enough for several elections and a snapshot
+HEAL_MS = 8_000
 
 
 class Simulation(RaftWorld):
@@ -150,7 +151,7 @@ class Simulation(RaftWorld):
         self.at(2 * timeout_ms + self.rng.below(2 * timeout_ms), self.network.heal)
 
     def may_start(self, host: RaftHost) -> bool:
-        """Return whether ``host`` is down, and not permanently."""
+        """Return whether ``host`` is down and may be started again."""
         return host.replica is None and host is not self.copies.returned
 
     def fault_old_copy(self) -> None:
@@ -188,7 +189,8 @@ class Simulation(RaftWorld):
         self.settle(host)
 
     def add_host_of(self, configuration: Configuration) -> None:
-        """Start the newest member, unless an addition that never committed has left its host."""
+        """Start a host for the newest member, unless it has a host from an addition that never
+        committed."""
         id = configuration.next_member_id - 1
         if id not in self.hosts:
             self.add_host(id)
@@ -238,8 +240,8 @@ class Simulation(RaftWorld):
         )
         host.disk.is_full = True
         self.note("full-disk", host.id)
-        lasts = FULL_RETRY_MS // 5 + self.rng.below(4 * FULL_RETRY_MS)
-        self.at(lasts, lambda: self.make_room(host))
+        duration_ms = FULL_RETRY_MS // 5 + self.rng.below(4 * FULL_RETRY_MS)
+        self.at(duration_ms, lambda: self.make_room(host))
 
     def make_room(self, *hosts: RaftHost) -> None:
         """Let the disks of ``hosts`` (default: all) accept writes again."""
@@ -284,8 +286,8 @@ class Simulation(RaftWorld):
                 replica.removed or not replica.configuration.members
             ):
                 raise Violation(f"member {host.id} does not know that it was removed")
-        reads = [op for op in self.history if op.kind == "write" or op.end is not None]
-        if not is_linearizable(reads):
+        operations = [op for op in self.history if op.kind == "write" or op.end is not None]
+        if not is_linearizable(operations):
             raise Violation("the clients' history is not linearizable")
 
 

@@ -1,8 +1,8 @@
 """Raft members and their clients in virtual time, with the simulator's network and disks.
 
 The clients write and read one register through the members. The checkers see what each member does
-as it happens, and the history has the clients' operations. The driver decides which faults there
-are: :mod:`~pyswarm.testing.raft.sim`.
+as it happens, and the history records the clients' operations. Faults are injected by the subclass
+in :mod:`~pyswarm.testing.raft.sim`.
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ class RaftWorld:
         )
         self.lease_reads: bool = self.rng.chance(0.3) if lease_reads is None else lease_reads
         self.append_bytes = self.root.child("appends").choice((1, 200))
-        """With 1, each entry is sent alone, so that followers may have only some of a leader's."""
+        """With 1, each entry is sent alone, so that followers may have only some of a leader's
+        entries."""
         self.heartbeat_ticks = self.root.child("heartbeats").choice((1, 3, 3))
         """Shorter timeouts give a history more leaders."""
         self.now: int = 0
@@ -111,7 +112,8 @@ class RaftWorld:
     # -- hosts
 
     def add_host(self, id: MemberID, *, bootstrap: bool = False) -> None:
-        """Add the host of a new member: a founder, or one that knows only the epoch."""
+        """Add the host of a new member: a founder, or a joining member that knows only the
+        epoch."""
         disk = LogDisk(self.faults.disk, self.root.child("disk").child(id))
         if id not in self.founders and not bootstrap:
             disk.stored.hard_state = HardState(epoch=EPOCH)
@@ -119,7 +121,7 @@ class RaftWorld:
         self.start(host, bootstrap=bootstrap)
 
     def start(self, host: RaftHost, *, bootstrap: bool = False) -> None:
-        """Start a host from its disk, as a founder if that is empty or ``bootstrap`` is set."""
+        """Start a host from its disk, as a founder if the disk is empty or ``bootstrap`` is set."""
         self.copies.keep(host)
         host.incarnation += 1
         disk = host.disk.stored

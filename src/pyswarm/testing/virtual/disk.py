@@ -81,7 +81,8 @@ class VirtualDirectory(MemoryDirectory):
         super().drop_log(done)
 
     async def aclose(self) -> None:
-        """Lose power. After a clean stop that is harmless, as no lost write was confirmed."""
+        """Simulate a power loss. That is harmless after a clean stop, since only unconfirmed writes
+        are lost."""
         self._close_logs()
         self.disk.crash()
         await super().aclose()

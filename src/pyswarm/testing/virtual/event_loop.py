@@ -1,9 +1,9 @@
 """An asyncio event loop in virtual time.
 
 The nodes of a swarm need trio, which under asyncio normally gets a thread. Here it runs as a guest
-in the loop's own thread, for as long as a ``LocalSwarm`` does. The two take turns: trio runs until
-all of its tasks wait, and then asyncio runs one round of callbacks. When neither has work, the
-swarm's :class:`~pyswarm.ioutil.virtual_clock.VirtualClock` advances, at most to asyncio's next
+in the loop's own thread, for as long as a ``LocalSwarm`` runs. The two loops take turns: trio runs
+until all of its tasks wait, and then asyncio runs one round of callbacks. When neither has work,
+the swarm's :class:`~pyswarm.ioutil.virtual_clock.VirtualClock` advances, at most to asyncio's next
 timer. Without a swarm, the loop goes straight to that timer.
 """
 
@@ -103,7 +103,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         self._guest: VirtualGuest | None = None
         self._woken = threading.Event()
         self._jobs: deque[tuple[asyncio.Future[Any], asyncio.Future[Any]]] = deque()
-        """For each call in a worker thread, its own future and the one that the caller awaits."""
+        """For each call in a worker thread, the thread's future and the future that the caller
+        awaits."""
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
 
@@ -176,7 +177,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
                 handle._run()
 
     def _wait(self) -> None:
-        """Go to the next event, now that all tasks wait."""
+        """Advance to the next event, now that all tasks wait."""
         if self._jobs:
             self._finish_job()
             return
@@ -189,7 +190,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             self._sleep(None)
 
     def _sleep(self, timeout: float | None) -> bool:
-        """Wait in real time for a callback from another thread; return whether one has come."""
+        """Wait in real time for a callback from another thread; return whether a callback came."""
         self._woken.clear()
         return bool(self._ready) or self._woken.wait(timeout)
 

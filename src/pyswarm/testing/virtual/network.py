@@ -11,7 +11,8 @@ from pyswarm.sim.network import SimulatedNetwork
 
 
 class VirtualNetwork(MemoryNetwork):
-    """The test's own cuts and those of ``simulated`` are separate: each side heals only its own."""
+    """A memory network with the faults of ``simulated``. Links that the test cuts and links that
+    ``simulated`` cuts are tracked separately, so neither heals the other's cuts."""
 
     clock: VirtualClock  # set when the swarm starts
 

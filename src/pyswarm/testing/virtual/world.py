@@ -1,4 +1,4 @@
-"""The surroundings of a swarm in virtual time: network, disks, invariants and recorded history."""
+"""The environment of a swarm in virtual time: network, disks, invariants and recorded history."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class VirtualHost:
     disk: LogDisk
     machine: NodeMachine | None = None
     format: int = FORMAT
-    executor: None = None  # only the simulator's executor tells which tasks it runs
+    executor: None = None  # only the simulator's executor reports which tasks it runs
 
 
 class VirtualWorld:
@@ -86,7 +86,7 @@ class VirtualWorld:
             return  # a node that the test started by itself
         host.machine = machine
         kind: Any = type(effect)
-        if type(effect) is SendTo:  # most effects are
+        if type(effect) is SendTo:  # the most common effect
             kind = type(effect.message)
             if kind is RaftPacket:
                 kind = type(effect.message.message)
