@@ -38,7 +38,8 @@ def current_root(state: RootCAState) -> RootCA:
 
 
 def signer(state: RootCAState) -> RootCA:
-    """Return the root that signs now: during a rotation the new one, which all nodes accept."""
+    """Return the root that signs now: during a rotation the new root, which all nodes accept
+    because it is cross-signed."""
     rotation = running_rotation(state)
     return current_root(state) if rotation is None else rotation.signer
 
@@ -82,13 +83,13 @@ def apply_rotation_request(
     state = attrs.evolve(state, key=root.key_pem or b"")
     if rotation is None:
         return attrs.evolve(state, rotation=None)
-    if state.rotation is not None and running is not None and _same(rotation, running):
+    if state.rotation is not None and running is not None and _is_same_rotation(rotation, running):
         kept = attrs.evolve(state.rotation, key=rotation.target.key_pem or b"")
         return attrs.evolve(state, rotation=kept)
     return attrs.evolve(state, rotation=_with_rotation(state, rotation, entropy))
 
 
-def _same(one: Rotation, other: Rotation) -> bool:
+def _is_same_rotation(one: Rotation, other: Rotation) -> bool:
     return one.cross_signed_pem == other.cross_signed_pem
 
 

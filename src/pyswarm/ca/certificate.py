@@ -76,7 +76,8 @@ def extension(certificate: x509.Certificate, kind: type[Kind]) -> Kind | None:
 @exported_by("pyswarm.ca")
 @attrs.frozen
 class Issuer:
-    """The issuer of a certificate: subject and public key (DER). Nodes report theirs."""
+    """The issuer of a certificate: subject and public key (DER). Each node reports the issuer of
+    its certificate."""
 
     subject: bytes
     public_key: bytes
@@ -137,14 +138,14 @@ def identity_of(certificate: x509.Certificate) -> Identity:
     Raises:
         InvalidCertificate: a part is missing, repeated or unknown.
     """
-    found = []
+    parts = []
     for oid in (NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.ORGANIZATION_NAME):
         with parse_errors("the certificate's subject"):
             values = certificate.subject.get_attributes_for_oid(oid)
         if len(values) != 1 or not values[0].value:
             raise InvalidCertificate("the certificate's subject does not name a swarm node")
-        found.append(str(values[0].value))
-    node_id, unit, swarm_id = found
+        parts.append(str(values[0].value))
+    node_id, unit, swarm_id = parts
     if unit not in _ROLES:
         raise InvalidCertificate("the certificate's subject does not name a role in a swarm")
     return Identity(node_id, _ROLES[unit], swarm_id)

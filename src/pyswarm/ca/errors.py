@@ -26,7 +26,7 @@ class WrongJoinToken(InvalidArgument):
 
 
 class FingerprintMismatch(Unauthenticated):
-    """The root certificate at the remote address is not the one that the join token names."""
+    """The root certificate at the remote address does not match the digest in the join token."""
 
     def __init__(self, expected_hex: str) -> None:
         super().__init__(

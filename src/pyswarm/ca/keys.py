@@ -30,8 +30,9 @@ _CURVES = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 
 def create_key(entropy: Entropy = system_entropy) -> bytes:
     """Create an ECDSA P-256 key (PKCS#8 PEM). The same entropy gives the same key."""
-    drawn = int.from_bytes(entropy(40), "big")  # 64 extra bits against bias: FIPS 186-4, B.4.1
-    key = ec.derive_private_key(drawn % (P256_ORDER - 1) + 1, ec.SECP256R1())
+    # 64 extra bits against bias: FIPS 186-4, B.4.1
+    random_number = int.from_bytes(entropy(40), "big")
+    key = ec.derive_private_key(random_number % (P256_ORDER - 1) + 1, ec.SECP256R1())
     return dump_key(key)
 
 

@@ -1,10 +1,10 @@
 """The root certificate authority of a swarm: it signs and verifies node certificates.
 
 A :class:`RootCA` has two parts. ``cert_pem`` is what nodes trust, byte for byte as stored, because
-join tokens contain their digest. The signer is a certificate with its key, usually of the same
-root. During a rotation the signer is the *new* root. Every certificate then comes with the new
-root's certificate, cross-signed by the old root, so that nodes which trust the old root accept it.
-A root without a key can verify but not sign.
+join tokens contain its digest. The signer is a certificate with its key, usually of the same root.
+During a rotation the signer is the *new* root. Every certificate then comes with the new root's
+certificate, cross-signed by the old root, so that nodes which trust the old root accept it. A root
+without a key can verify but not sign.
 """
 
 from __future__ import annotations
@@ -190,8 +190,8 @@ class RootCA:
         return cls(cert_pem, key_pem, signing_cert_pem or dump_bundle([signer]), intermediates_pem)
 
     def __repr__(self) -> str:
-        holds = "" if self.key_pem is not None else ", without its key"
-        return f"<RootCA {self.digest}{holds}>"
+        key_note = "" if self.key_pem is not None else ", without its key"
+        return f"<RootCA {self.digest}{key_note}>"
 
     @property
     def digest(self) -> str:
@@ -262,12 +262,12 @@ class RootCA:
             CertificateRejected: it does not match the request or this root.
             InvalidCertificate: it is malformed, or has no node's identity.
         """
-        found = load_bundle(chain_pem)
-        if public_der(public_key_of(found[0])) != public_der(self._requested_key(csr_pem)):
+        certificates = load_bundle(chain_pem)
+        if public_der(public_key_of(certificates[0])) != public_der(self._requested_key(csr_pem)):
             raise CertificateRejected("the external CA signed a different key than requested")
-        if is_ca(found[0]):
+        if is_ca(certificates[0]):
             raise CertificateRejected("the external CA issued a CA certificate instead of a node's")
-        chain = dump_bundle(found) + self.intermediates_pem
+        chain = dump_bundle(certificates) + self.intermediates_pem
         if self.verify(chain, now).identity != identity:
             raise CertificateRejected("the external CA signed a different identity than requested")
         return chain
@@ -317,15 +317,16 @@ class RootCA:
                     _check_dates(root, now)
                     return NodeCertificate.parse(chain_pem)
             # Each step removes one certificate, so a cycle ends.
-            following = next((c for c in rest if is_ca(c) and signed_by(current, c)), None)
-            rest = [certificate for certificate in rest if certificate is not following]
-            current = following
+            issuer = next((c for c in rest if is_ca(c) and signed_by(current, c)), None)
+            rest = [certificate for certificate in rest if certificate is not issuer]
+            current = issuer
         raise CertificateRejected("the certificate was not signed by this swarm's root")
 
     def rotate(
         self, now: float, *, to: RootCA | None = None, entropy: Entropy = system_entropy
     ) -> Rotation:
-        """Start to replace this root, by a new one or by ``to``, which must have its key.
+        """Start to replace this root, by a newly created root or by ``to``, which must have its
+        key.
 
         Raises:
             FailedPrecondition: this root has no key to cross-sign with.
@@ -370,7 +371,8 @@ def _check_dates(certificate: x509.Certificate, now: float) -> None:
 @exported_by("pyswarm.ca")
 @attrs.frozen
 class Rotation:
-    """A rotation in progress: the old root, the new one, and its cross-signed certificate."""
+    """A rotation in progress: the old root, the new root, and the new root's cross-signed
+    certificate."""
 
     current: RootCA
     target: RootCA

@@ -1,10 +1,10 @@
 """Rotation of the root certificate, without locking out any node.
 
 A rotation has three phases. *Begin*: the old root cross-signs the new root's certificate, and the
-new key signs from now on. Every node certificate comes with the cross-signed one, so nodes that
-trust the old root accept it. *Wait*: every node renews its certificate, until each reports the new
-issuer. A node that is down delays this until it is removed. *End*: the new root becomes the trusted
-one. As its digest differs, both join tokens are replaced.
+new key signs from now on. Every node certificate comes with the cross-signed certificate, so nodes
+that trust the old root accept it. *Wait*: every node renews its certificate, until each reports the
+new issuer. A node that is down delays this until it is removed. *End*: the new root becomes the
+trusted root. As its digest differs, both join tokens are replaced.
 
 :func:`decide_rotation` is a pure function that applies an operator's request to the stored state.
 """
@@ -54,10 +54,10 @@ def decide_rotation(
 
     ``cert_pem`` and ``key_pem`` are the root that the operator wants. If that is the current root,
     a running rotation ends; if it is the rotation's target, the target gets the key; any other root
-    starts a new rotation. ``force``: the counter that requests a new root was raised. ``external``:
-    an external CA signs for the wanted root, so its key is not needed. ``cross_signed_pem``: the
-    wanted root's certificate signed by the current root; needed if the current root's key is not
-    here.
+    starts a new rotation. ``force`` means that the operator has raised the counter that requests a
+    new root. ``external`` means that an external CA signs for the wanted root, so its key is not
+    needed. ``cross_signed_pem`` is the wanted root's certificate signed by the current root, and is
+    needed if the swarm does not have the current root's key.
 
     Raises:
         InvalidArgument: the request cannot be met; the message is Docker's.
@@ -98,11 +98,13 @@ def _begin(
 
 def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) -> None:
     """Check that nodes which trust ``current`` accept ``to`` by this cross-signed certificate."""
-    bridge, *rest = load_bundle(cross_signed_pem)
-    is_valid_bridge = not rest and is_ca(bridge) and Issuer.of(bridge) == to.issuer
+    cross_signed, *rest = load_bundle(cross_signed_pem)
+    is_for_target = not rest and is_ca(cross_signed) and Issuer.of(cross_signed) == to.issuer
     if not (
-        is_valid_bridge
-        and any(signed_by(bridge, certificate) for certificate in load_bundle(current.cert_pem))
+        is_for_target
+        and any(
+            signed_by(cross_signed, certificate) for certificate in load_bundle(current.cert_pem)
+        )
     ):
         raise InvalidCertificate(
             "the cross-signed certificate is not the new root's certificate signed by the "

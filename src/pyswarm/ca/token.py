@@ -2,8 +2,8 @@
 
 The form is ``SWMTKN-1-<digest>-<secret>``. The digest is the SHA-256 of the root certificate bundle
 in base 36, by which the joining node recognises the swarm. The secret is 16 random bytes; the swarm
-has one for each role. A swarm that requires FIPS has tokens ``SWMTKN-2-1-…``. Secrets are compared
-in constant time and hidden in ``repr``.
+has a secret for each role. A swarm that requires FIPS has tokens ``SWMTKN-2-1-…``. Secrets are
+compared in constant time and hidden in ``repr``.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class JoinToken:
         """Check the root bundle of the remote manager.
 
         Raises:
-            FingerprintMismatch: it is not the one that this token names.
+            FingerprintMismatch: its digest differs from the digest in this token.
         """
         if not compare_digest(digest_of(cert_pem), self.digest):
             raise FingerprintMismatch(f"{int(self.digest, 36):064x}")

@@ -31,8 +31,8 @@ class IpamDriver(Protocol):
     """Leases subnets to the networks that name it: a value of ``Cluster.init(ipam=...)``.
 
     The leader calls it outside its turns, so it may do I/O. Each method may be a coroutine
-    function, which runs in the application's loop, or a plain one, which runs in a thread. Calls
-    are repeated after a failure or a change of leader, possibly on another manager.
+    function, which runs in the application's loop, or a plain function, which runs in a thread.
+    Calls are repeated after a failure or a change of leader, possibly on another manager.
     """
 
     def allocate(
@@ -48,7 +48,8 @@ class IpamDriver(Protocol):
 
 
 def granted_subnets(answer: object, request: SubnetRequest) -> tuple[IPAMConfig, ...]:
-    """Return a driver's answer as configs. Raises ``InvalidArgument`` if it is not an answer."""
+    """Return a driver's answer as configs. Raises ``InvalidArgument`` if it is not a list of
+    subnets, or lacks a requested subnet."""
     listed = answer if isinstance(answer, list | tuple) else ()
     configs = [IPAMConfig(item) if isinstance(item, str) else item for item in listed]
     if not configs or not all(

@@ -31,7 +31,7 @@ class PoolExhausted(ResourceExhausted):
 
 
 class PoolOverlap(FailedPrecondition):
-    """The requested subnet overlaps a leased one; ``details`` has both."""
+    """The requested subnet overlaps a leased subnet; ``details`` has both."""
 
     def __init__(self, subnet: str, other: str) -> None:
         super().__init__(

@@ -32,7 +32,8 @@ class Journal:
         return len(self._undos)
 
     def note(self, undo: Undo, *args: object) -> None:
-        """Record that ``undo(*args)`` undoes a change just made. Callers may add their own."""
+        """Record that ``undo(*args)`` undoes a change just made. Callers may record undo steps for
+        their own changes too."""
         if self._recording:
             self._undos.append((undo, args))
 

@@ -9,8 +9,9 @@ beginning of the first.
 Implementation: the whole address space is divided into numbered blocks, block = address >> (bits -
 size). The free blocks are :class:`Ranges` of these numbers, for all pools of an address family
 together, so even overlapping pools never lease a block twice. A lease of at least one block removes
-a range; a smaller one removes its block while anything in it is leased (``_partial`` counts). Since
-leases are disjoint, a new one only needs to be compared with its neighbours.
+a range; a smaller lease removes its block for as long as any part of that block is leased
+(``_partial`` counts these leases). Since leases are disjoint, a new lease only needs to be compared
+with its neighbours.
 """
 
 from __future__ import annotations
@@ -31,13 +32,15 @@ DEFAULT_POOLS = ("10.0.0.0/8",)
 DEFAULT_SUBNET_SIZE = 24
 """The default prefix length of a subnet."""
 SUBNET_SIZE_MAX = 29
-"""The longest prefix that ``swarm init`` accepts, as in Docker: six usable addresses a network."""
+"""The longest prefix that ``swarm init`` accepts, as in Docker: six usable addresses per
+network."""
 
 INGRESS_PREFIX = 20
 """The size of ``ingress``: 4,093 addresses, which is enough to update 1,000 services at once."""
 
 INGRESS_POOL_PREFIX = 12
-"""A smaller pool keeps its subnets for users' networks, and gives ``ingress`` only one of them."""
+"""The smallest pool from which ``ingress`` gets a /20. A smaller pool keeps its space for users'
+networks, and gives ``ingress`` one subnet of the usual size."""
 
 
 def check_pools(pools: Iterable[str], subnet_size: int = 0) -> None:
@@ -105,11 +108,11 @@ class AddressSpace:
     def overlapping(self, first: int, prefix: int) -> tuple[int, int] | None:
         """Return a lease (first address, prefix) that overlaps this subnet, or None."""
         end = first + (1 << (self.bits - prefix))
-        at = bisect_left(self._starts, first)
-        if at < len(self._starts) and self._starts[at] < end:
-            return self._starts[at], self._leases[self._starts[at]]
-        if at and self._end(self._starts[at - 1]) > first:
-            return self._starts[at - 1], self._leases[self._starts[at - 1]]
+        position = bisect_left(self._starts, first)
+        if position < len(self._starts) and self._starts[position] < end:
+            return self._starts[position], self._leases[self._starts[position]]
+        if position and self._end(self._starts[position - 1]) > first:
+            return self._starts[position - 1], self._leases[self._starts[position - 1]]
         return None
 
     def _end(self, first: int) -> int:
@@ -153,9 +156,10 @@ class AddressPool:
     """Leases subnets from pools. Subnets are CIDR strings.
 
     ``pools`` are used in the given order (default: Docker's 10.0.0.0/8) and may overlap.
-    ``subnet_size`` is the prefix length of the subnets chosen here, between that of the smallest
-    pool and that of a single address (``swarm init`` accepts less, see :func:`check_pools`). With a
-    ``journal``, changes can be undone together with those of others.
+    ``subnet_size`` is the prefix length of the subnets chosen here, from the prefix length of the
+    smallest pool up to that of a single address (``swarm init`` accepts a narrower range, see
+    :func:`check_pools`). With a ``journal``, changes can be undone together with the changes of
+    other allocators.
 
     Raises:
         InvalidPool: a pool is malformed, or smaller than one subnet.

@@ -79,7 +79,8 @@ class PortAllocator:
         return port
 
     def release(self, protocol: str, port: int) -> None:
-        """Release a port. A dynamic one is chosen again only when the search reaches it.
+        """Release a port. A dynamic port is chosen again only when the search for a free port
+        reaches it.
 
         Raises:
             NotLeased: it is not leased.
@@ -92,7 +93,7 @@ class PortAllocator:
     def restore(self, leases: Iterable[PortLease]) -> None:
         """Lease stored ports again. Pass them in the order in which their services were created.
 
-        The search for a dynamic port continues after the last dynamic one of its protocol.
+        The search for a dynamic port continues after the last dynamic port of its protocol.
 
         Raises:
             PortInUse: two services have the same port.

@@ -1,4 +1,4 @@
-"""Serial allocation: numbers are handed out in ascending order, and freed ones are reused late.
+"""Serial allocation: numbers are handed out in ascending order, and freed numbers are reused late.
 
 As in Swarm, this applies to addresses, dynamic ports and VXLAN ids. The search for a free number
 starts after the last one allocated, and wraps at the end. So a freed number gets a new holder as
@@ -6,7 +6,7 @@ late as possible, when few peers still have outdated information about it.
 
 Allocated numbers are bits in integers of 1,024 bits, in a dictionary by chunk. An unused chunk
 takes no memory, so a /8 or an IPv6 /64 costs nothing until it is used, and 100,000 addresses take
-some tens of kilobytes. The chunks with free numbers are :class:`Ranges`, so full ones are skipped
+some tens of kilobytes. The chunks with free numbers are :class:`Ranges`, so full chunks are skipped
 at once, and a search reads at most two chunks before it wraps. As in Docker, allocating a
 particular number does not move the position of the search.
 """
@@ -97,7 +97,7 @@ class Serial:
     def _find(self, low: int, high: int) -> int | None:
         """Return the lowest free number in ``[low, high)``, which lies in the window."""
         chunk, offset = divmod(low, CHUNK)
-        free = ~self._taken.get(chunk, 0) >> offset  # infinitely many ones above the chunk
+        free = ~self._taken.get(chunk, 0) >> offset  # all bits above the chunk are 1
         free_number = low + (free & -free).bit_length() - 1
         if free_number >= (chunk + 1) * CHUNK:
             later = self._open.lowest(chunk + 1, -(-high // CHUNK))

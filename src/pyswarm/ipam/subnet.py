@@ -63,13 +63,13 @@ class Subnet:
         if gateway:
             offset = self._offset(gateway)
         else:
-            least = 1 if self._size > 2 else 0
-            begin = (
+            fallback = 1 if self._size > 2 else 0
+            candidates = (
                 candidate
                 for candidate in (low, low + 1)
                 if candidate < high and candidate not in self._fixed
             )
-            offset = next(begin, least)
+            offset = next(candidates, fallback)
         if offset in self._fixed:
             raise AddressInUse(gateway or "", self.cidr)
         self._fixed = (*self._fixed, offset)
@@ -86,10 +86,10 @@ class Subnet:
             AddressOutOfRange: it is not in this subnet.
         """
         if address is None:
-            found = self._serial.take_next()
-            if found is None:
+            free_offset = self._serial.take_next()
+            if free_offset is None:
                 raise AddressesExhausted(self.cidr, self._range)
-            return format_address(self._bits, self._base + found)
+            return format_address(self._bits, self._base + free_offset)
         offset = self._offset(address)
         if not self._serial.take(offset):
             raise AddressInUse(address, self.cidr)
@@ -150,7 +150,7 @@ class Subnet:
 
     @property
     def usable(self) -> int:
-        """The number of addresses that can be leased in all, serially or by request."""
+        """The number of addresses that can be leased in total, serially or by request."""
         return self._size - len(self._fixed)
 
     @property

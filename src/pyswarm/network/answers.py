@@ -18,7 +18,7 @@ from pyswarm.model.session import NetworkService
 from pyswarm.network.loopback import loopback_of
 from pyswarm.network.names import REVERSE, NameOwner, Names
 
-TASKS = "tasks."  # prefix of a service's name that asks for its tasks in every endpoint mode
+TASKS = "tasks."  # ``tasks.SERVICE`` resolves to the service's tasks in every endpoint mode
 
 
 @attrs.frozen
@@ -57,7 +57,8 @@ class Record:
 @attrs.frozen
 class Answer:
     """The answer for a name of this swarm. ``exists`` without records means that the name has no
-    records of the requested type. ``more`` holds the addresses of names in ``records``."""
+    records of the requested type. ``more`` is the additional section, with the addresses of the
+    names in ``records``."""
 
     records: tuple[Record, ...] = ()
     more: tuple[Record, ...] = ()
@@ -69,7 +70,7 @@ def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer |
     ``kind`` is a DNS record type, such as ``A``."""
     wanted = name.rstrip(".").lower()
     if wanted.endswith(REVERSE):
-        result = _owner(names, asker, wanted)
+        result = _reverse_answer(names, asker, wanted)
     elif wanted.startswith("_"):
         result = _port(names, asker, wanted)
     else:
@@ -81,22 +82,22 @@ def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer |
 
 
 def _host(names: Names, asker: Asker, name: str) -> Answer | None:
-    holders = names.find(asker.networks, name)
-    if not holders and name.startswith(TASKS):
+    owners = names.find(asker.networks, name)
+    if not owners and name.startswith(TASKS):
         services = names.find(asker.networks, name.removeprefix(TASKS))
         if not any(isinstance(service.member_or_service, NetworkService) for service in services):
             return None
-        holders = [
+        owners = [
             NameOwner(service.network, task) for service in services for task in service.tasks
         ]
-    elif not holders:
+    elif not owners:
         return None
-    return Answer(tuple(_addresses(asker, name, holders)))
+    return Answer(tuple(_addresses(asker, name, owners)))
 
 
-def _addresses(asker: Asker, name: str, holders: Iterable[NameOwner]) -> list[Record]:
+def _addresses(asker: Asker, name: str, owners: Iterable[NameOwner]) -> list[Record]:
     addresses: dict[str, None] = {}
-    for owner in holders:
+    for owner in owners:
         for address in owner.addresses:
             local = loopback_of(owner.network.network, address) if asker.on_loopback else address
             if local:
@@ -110,15 +111,15 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     records: list[Record] = []
     additional: list[Record] = []
     owners = names.find(asker.networks, service.removeprefix(TASKS))
-    for holder in owners:
-        if not isinstance(holder.member_or_service, NetworkService):
+    for owner in owners:
+        if not isinstance(owner.member_or_service, NetworkService):
             continue
-        for port_config in holder.member_or_service.ports:
+        for port_config in owner.member_or_service.ports:
             is_match = port in (f"_{port_config.name.lower()}", f"_{port_config.target_port}")
             if is_match and protocol == f"_{port_config.protocol}":
-                for target, at in _targets(holder, service):
+                for target, target_owner in _targets(owner, service):
                     records.append(Record(name, "SRV", target, port_config.target_port))
-                    additional += _addresses(asker, target, [at])
+                    additional += _addresses(asker, target, [target_owner])
     return Answer(tuple(records), tuple(additional)) if owners else None
 
 
@@ -130,9 +131,9 @@ def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     return [(task.name.lower(), NameOwner(service.network, task)) for task in service.tasks]
 
 
-def _owner(names: Names, asker: Asker, name: str) -> Answer | None:
-    """Return the name that holds an address. An unused address of the swarm's own networks does not
-    exist: no other server could know it."""
+def _reverse_answer(names: Names, asker: Asker, name: str) -> Answer | None:
+    """Answer a reverse lookup. An unused address of the swarm's own networks gets NXDOMAIN instead
+    of being forwarded, since no other server could know it."""
     owners = names.find(asker.networks, name)
     if owners:
         return Answer((Record(name, "PTR", owners[0].name),))

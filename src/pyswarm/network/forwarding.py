@@ -50,7 +50,7 @@ class Forward:
 
 
 def data_plane(view: TrafficView, services: Iterable[str] | None = None) -> dict[Port, Forward]:
-    """Return the rules for all published ports, or for those of these services alone."""
+    """Return the rules for all published ports, or only for the ports of ``services``."""
     rules: dict[Port, Forward] = {}
     for id in view.frontends if services is None else services:
         frontend = view.frontends.get(id)
@@ -84,15 +84,13 @@ def _forwards(frontend: Frontend, backends: Iterable[Backend]) -> Iterable[tuple
 def target_port(backend: Backend, port: PortConfig) -> int:
     """Return the port at which a task serves the published ``port``, or 0 if it does not.
 
-    While a service's published ports change, some of its tasks still have the old ones. A task that
-    has this published port serves it at its own target port, any other at the same target port.
+    While a service's published ports change, some of its tasks still have the old ports. A task
+    that has this published port serves it at the target port in the task's own configuration. Any
+    other task serves it only if the task has the same target port.
     """
-    own = [port_config for port_config in backend.ports if port_config.protocol is port.protocol]
-    for port_config in own:
-        if port_config.published_port == port.published_port:
-            return port_config.target_port
-    return (
-        port.target_port
-        if any(port_config.target_port == port.target_port for port_config in own)
-        else 0
-    )
+    task_ports = [config for config in backend.ports if config.protocol is port.protocol]
+    for config in task_ports:
+        if config.published_port == port.published_port:
+            return config.target_port
+    has_target_port = any(config.target_port == port.target_port for config in task_ports)
+    return port.target_port if has_target_port else 0

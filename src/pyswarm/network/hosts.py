@@ -1,7 +1,7 @@
 """The names on a set of networks in the format of ``/etc/hosts``, updated incrementally.
 
 A change re-renders only the names that it affects, so one more replica costs about the same on a
-large network as on a small one.
+large network as on a small network.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from pyswarm.network.names import REVERSE, NameOwner, Names
 from pyswarm.network.topology import NetworkView, Subject
 
 LINES_MAX = 5000
-"""The C library scans the whole file for each lookup. The DNS server knows the remaining names."""
+"""The most lines in a hosts file, since the C library scans the whole file for each lookup. The DNS
+server knows the remaining names."""
 
 
 class HostsTable:
@@ -63,20 +64,20 @@ class HostsTable:
         self._text = text
 
     def _render(self, name: str) -> None:
-        for known in (self._virtual_ips, self._service_lines, self._task_lines):
-            known.pop(name, None)
+        for table in (self._virtual_ips, self._service_lines, self._task_lines):
+            table.pop(name, None)
         if not self._names.has(self._asker.networks, name):
             return
         owners = self._names.find(self._asker.networks, name)
-        of_tasks = [address for owner in owners for address in self._of_tasks(owner)]
+        task_addresses = [address for owner in owners for address in self._of_tasks(owner)]
         if not any(owner.is_service for owner in owners):
-            self._task_lines[name] = _lines(of_tasks, name)
+            self._task_lines[name] = _lines(task_addresses, name)
             return
-        own = [address for owner in owners for address in self._of_service(owner)]
-        if own and any(owner.has_virtual_ip for owner in owners):
-            self._virtual_ips[name] = own[0]
-        self._service_lines[name] = _lines(own, name)
-        self._task_lines[name] = _lines(of_tasks, TASKS + name)
+        service_addresses = [address for owner in owners for address in self._of_service(owner)]
+        if service_addresses and any(owner.has_virtual_ip for owner in owners):
+            self._virtual_ips[name] = service_addresses[0]
+        self._service_lines[name] = _lines(service_addresses, name)
+        self._task_lines[name] = _lines(task_addresses, TASKS + name)
 
     def _of_service(self, owner: NameOwner) -> list[str]:
         if owner.has_virtual_ip:

@@ -1,9 +1,9 @@
 """Loopback addresses by which tasks that share their host's network reach each other.
 
-Overlay addresses do not exist on such a host. Each is replaced by an address of 127.128.0.0/9,
-the same on every host, at which every program of the host can listen and connect. Its last bits are
-the host part of the overlay address. The other bits are a hash of the network's id, so that swarms
-which share a host do not collide.
+Overlay addresses do not exist on such a host. Each overlay address is replaced by an address in
+127.128.0.0/9, which is the same on every host, and at which every program of the host can listen
+and connect. Its last bits are the host part of the overlay address. The other bits are a hash of
+the network's id, so that swarms which share a host do not collide.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def _loopback_of(network_id: str, cidrs: tuple[str, ...], address: str) -> str:
         return ""
     subnets = (_subnet(cidr, strict=False) for cidr in cidrs)
     prefix = max((subnet.prefixlen for subnet in subnets if parsed in subnet), default=0)
-    own = (1 << min(32 - prefix, BITS)) - 1
-    number = crc32(network_id.encode()) >> (32 - BITS)
-    return str(IPv4Address(FIRST + (number & ~own | int(parsed) & own)))
+    host_mask = (1 << min(32 - prefix, BITS)) - 1
+    network_hash = crc32(network_id.encode()) >> (32 - BITS)
+    return str(IPv4Address(FIRST + (network_hash & ~host_mask | int(parsed) & host_mask)))
 
 
 def is_of_network(address: str) -> bool:

@@ -1,9 +1,9 @@
 """Rules for the loopback addresses at which a node listens in place of overlay addresses.
 
 Tasks that share their host's network connect to loopback addresses
-(:mod:`pyswarm.network.loopback`). The node listens at those of a service's virtual IP, at each port
-that a task of the service uses, and at those of each task on another node. A task of this node
-listens at its own address itself.
+(:mod:`pyswarm.network.loopback`). The node listens at the loopback address of each service's
+virtual IP, on every port that a task of the service uses. It also listens at the loopback address
+of each task on another node. A task of this node listens at its loopback address itself.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class LoopbackListener:
 def listener_rules(
     view: NetworksView, node_id: str, subjects: Iterable[Subject] | None = None, zone: str = ""
 ) -> dict[Subject, dict[LoopbackListener, Forward]]:
-    """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
-    has an empty dict.
+    """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
+    rules has an empty dict.
 
     A ``zone`` means that the node's tasks have network namespaces. Those tasks use listeners at the
     overlay addresses themselves, with ``zone`` appended. Other programs of the host reach the tasks
@@ -56,8 +56,10 @@ def _listeners(
         return listeners | _namespace_listeners(listeners, service.address, zone)
     if kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
         is_here = member.node_id == node_id
-        is_own = is_here and not zone  # the task listens there itself
-        listeners = _rules(view, member.addresses[0], member.name, [member], forwarded_only=is_own)
+        listens_itself = is_here and not zone  # the task listens there itself
+        listeners = _rules(
+            view, member.addresses[0], member.name, [member], forwarded_only=listens_itself
+        )
         return (
             listeners
             if is_here
@@ -85,24 +87,24 @@ def _rules(
     *,
     forwarded_only: bool = False,
 ) -> dict[LoopbackListener, Forward]:
-    found: dict[Port, list[Target]] = {}
+    targets_by_port: dict[Port, list[Target]] = {}
     for task in tasks:
         for port_config in task.ports if task.takes_traffic else ():
             if not forwarded_only or is_forwarded(port_config):
                 port = Port(str(port_config.protocol), port_config.target_port)
                 target = Target(task.id, task.node_id, task.addr, port_config.target_port)
-                found.setdefault(port, []).append(target)
+                targets_by_port.setdefault(port, []).append(target)
     local = loopback_of(view.network, address)
     return {
         LoopbackListener(local, port): Forward(
             tasks[0].service_id, name, port.number, tuple(targets)
         )
-        for port, targets in found.items()
+        for port, targets in targets_by_port.items()
         if local
     }
 
 
 def is_forwarded(port: PortConfig) -> bool:
-    """Return whether the task listens at another port than its target port: a free one that the
-    node assigned."""
+    """Return whether the task listens at a free port that the node assigned, instead of its target
+    port."""
     return port.publish_mode is PublishMode.INGRESS

@@ -1,8 +1,9 @@
 """An index of the names on the networks that a node knows.
 
-A service has its name and its aliases, a task its own name and aliases as long as it runs and is
-healthy. Letter case is ignored. :class:`Names` indexes a :class:`~pyswarm.network.NetworksView`,
-so that the cost of a lookup depends only on the size of its answer.
+A service is known by its name and its aliases. A task is known by its name and aliases only while
+it runs and is healthy. Letter case is ignored. :class:`Names` indexes a
+:class:`~pyswarm.network.NetworksView`, so that the cost of a lookup depends only on the size of its
+answer.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ class NameOwner:
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses that the name resolves to: a service's virtual IP, else its tasks'."""
+        """The addresses that the name resolves to: a service's virtual IP if it has one, else the
+        tasks' addresses."""
         if isinstance(self.member_or_service, NetworkService) and self.member_or_service.address:
             return [self.member_or_service.address]
         return [address for task in self.tasks for address in task.addresses]
@@ -83,9 +85,9 @@ class Names:
         if not matching:
             for id in networks:
                 network = self.view.networks.get(id)
-                end = f".{network.network.spec.name.lower()}" if network is not None else ""
-                if end and name.endswith(end):
-                    matching = matching or self._owners_of(id, name.removesuffix(end))
+                suffix = f".{network.network.spec.name.lower()}" if network is not None else ""
+                if suffix and name.endswith(suffix):
+                    matching = matching or self._owners_of(id, name.removesuffix(suffix))
         chosen = [subject for subject in matching if subject[1] == "service"] or matching
         holders = [self._holder(subject) for subject in chosen]
         return [owner for owner in holders if owner is not None]

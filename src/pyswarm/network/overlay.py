@@ -4,8 +4,8 @@
 driver compares its result with the rules in force (:func:`difference`) and applies the changes, so
 no stale rule remains, and the order of the updates does not matter.
 
-Each network is a VXLAN segment. Nothing in it is flooded: each member on another node has an entry
-with its hardware address and its host.
+Each network is a VXLAN segment. The segment never floods packets: each member on another node has a
+static entry with its MAC address and its host.
 
 Segments of encrypted networks run through WireGuard tunnels between the nodes; their entries name
 hosts by their addresses inside the tunnels.
@@ -58,7 +58,8 @@ class Segment:
 
 @attrs.frozen
 class Peer:
-    """The other end of a tunnel: a node with this public key, and its address inside."""
+    """The other end of a tunnel: a node with this public key, and its address inside the
+    tunnels."""
 
     network_id: str
     key: str
@@ -69,8 +70,9 @@ class Peer:
 
 @attrs.frozen
 class OwnAddress:
-    """An address of this node itself on a network, with prefix length: its load balancer's or a
-    virtual IP. Other nodes know the load balancer by the hardware address ``mac``."""
+    """An address of this node itself on a network, with prefix length: either the address of the
+    node's load balancer or a virtual IP. Other nodes know the load balancer by the hardware address
+    ``mac``."""
 
     network_id: str
     address: str
@@ -104,7 +106,7 @@ Rule: TypeAlias = Tunnels | Peer | Segment | OwnAddress | Neighbour | Balance
 Rules: TypeAlias = Mapping[Subject, tuple[Rule, ...]]
 
 _ORDER = (Tunnels, Peer, Segment, OwnAddress, Neighbour, Balance)
-"""Each kind of rule depends on those before it."""
+"""The order in which rules are added. Each kind of rule depends on the kinds before it."""
 
 _NEED_SEGMENT = (Peer, OwnAddress, Neighbour)
 """The kinds of rules that need the network's segment on this node."""
@@ -117,8 +119,8 @@ def overlay_rules(
     *,
     encrypts: bool = True,
 ) -> dict[Subject, tuple[Rule, ...]]:
-    """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
-    has an empty tuple. Without ``encrypts`` there are no rules for encrypted networks."""
+    """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
+    rules has an empty tuple. Without ``encrypts`` there are no rules for encrypted networks."""
     rules: dict[Subject, tuple[Rule, ...]] = {}
     for subject in view.subjects() if subjects is None else subjects:
         network = view.networks.get(subject[0])
@@ -130,9 +132,10 @@ def overlay_rules(
 def difference(
     there: Rules, wanted: Rules, doubtful: Rules | None = None
 ) -> tuple[list[Rule], list[Rule]]:
-    """Return the rules to remove and those to add so that ``wanted`` holds, each in a valid order.
-    Subjects that ``wanted`` does not name stay as they are, except that the rules that belong to a
-    new segment are added again: the kernel could not take them before.
+    """Return the rules to remove and the rules to add, each list in a valid order, to get from the
+    rules in force (``there``) to ``wanted``. Subjects that ``wanted`` does not name stay as they
+    are, except that the rules that belong to a new segment are added again: the kernel could not
+    accept them before the segment existed.
 
     ``doubtful`` has the rules of subjects whose last difference was applied only in part, so that
     each rule may be in force or not."""
@@ -155,13 +158,13 @@ def difference(
     return gone, new
 
 
-@lru_cache(4096)  # every change of a network needs the same ones again
+@lru_cache(4096)  # every change of a network needs the same addresses again
 def mac_of(address: str) -> str:
     """Derive the hardware address from ``address``, so that nodes need not exchange it."""
     parsed = ip_address(address)
     number = int(parsed) if parsed.version == 4 else crc32(parsed.packed)
     kind = 0x42 if parsed.version == 4 else 0x46
-    octets = (0x02, kind, *number.to_bytes(4, "big"))  # the first one: locally administered
+    octets = (0x02, kind, *number.to_bytes(4, "big"))  # 0x02 means locally administered
     return ":".join(f"{octet:02x}" for octet in octets)
 
 
@@ -191,9 +194,11 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
     if not vxlan_id(view.network):
         return
     if kind == "network":
-        own = next((member for member in view.members.values() if member.node_id == node_id), None)
-        if own is not None and own.host:
-            yield from _segment(view, own)
+        local_member = next(
+            (member for member in view.members.values() if member.node_id == node_id), None
+        )
+        if local_member is not None and local_member.host:
+            yield from _segment(view, local_member)
     elif kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
         if member.id == node_id:
             for address in member.addresses:
@@ -206,21 +211,26 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
         tasks = [task for task in view.tasks_of(id) if task.host]
         ready = view.reached([task for task in tasks if task.takes_traffic])
         serving = {task.id: None for task in ready}
-        by_family: dict[bool, list[str]] = {True: [], False: []}
+        addresses_by_serving: dict[bool, list[str]] = {True: [], False: []}
         for task in tasks:
             of_family = [address for address in task.addresses if (":" in address) is is_v6]
-            by_family[task.id in serving] += of_family
+            addresses_by_serving[task.id in serving] += of_family
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
-        yield Balance(network_id, service.address, tuple(by_family[True]), tuple(by_family[False]))
+        yield Balance(
+            network_id,
+            service.address,
+            tuple(addresses_by_serving[True]),
+            tuple(addresses_by_serving[False]),
+        )
 
 
-def _segment(view: NetworkView, own: NetworkMember) -> Iterable[Rule]:
+def _segment(view: NetworkView, local_member: NetworkMember) -> Iterable[Rule]:
     network = view.network
     option = network.spec.driver_options.get(MTU_OPTION, "")
     mtu = int(option) if option.isdecimal() else 0
-    host, port = own.host, own.vxlan_port
+    host, port = local_member.host, local_member.vxlan_port
     if network.is_encrypted:
-        inner = inner_address(own.node_id)
+        inner = inner_address(local_member.node_id)
         yield Tunnels(network.id, inner, host, port + 1, view.secret)
         host, port = inner, INNER_PORT
     yield Segment(network.id, vxlan_id(network), host, port, mtu, network.is_encrypted)

@@ -23,8 +23,8 @@ class ReachabilityTracker:
         self._waiting: list[str] = []
 
     def next_round(self, nodes: Iterable[str], answered: Collection[str]) -> Sequence[str]:
-        """Update the status of the nodes of the last round from those that ``answered``. Return
-        which of ``nodes`` to ping next."""
+        """Update the status of the nodes that were pinged in the last round, given which
+        ``answered``. Return which of ``nodes`` to ping next."""
         known = dict.fromkeys(nodes)
         lost = {id for id in self.lost if id in known}
         self._contradictions = {

@@ -38,19 +38,19 @@ class NetworkView:
         return [self.members[id] for id in sorted(self._of_service.get(service_id, {}))]
 
     def reached(self, tasks: list[NetworkMember]) -> list[NetworkMember]:
-        """Return the tasks on nodes that this one reaches, or all of them if there are none: a
-        wrong observation must not stop a service."""
+        """Return the tasks on nodes that this node can reach. If there are none, return all tasks,
+        because a wrong ping result must not stop a service."""
         return [task for task in tasks if task.node_id not in self.lost] or tasks
 
     def _put(self, member: NetworkMember) -> str:
         """Store a member; return the id of the service that its old version belonged to."""
-        before = self._drop(member.id)
+        old_service_id = self._drop(member.id)
         self.members[member.id] = member
         if member.service_id:
             self._of_service.setdefault(member.service_id, {})[member.id] = None
         elif member.id == member.node_id:
             self.nodes[member.id] = member
-        return before
+        return old_service_id
 
     def _drop(self, id: str) -> str:
         old = self.members.pop(id, None)
@@ -74,16 +74,18 @@ class NetworkView:
             self.services.pop(id, None)
             yield "service", id
         for member in update.members:
-            before = self._put(member)
+            old_service_id = self._put(member)
             yield "member", member.id
             if not member.service_id:
                 yield "network", self.network.id  # this node's own address may have changed
-            yield from [("service", id) for id in {before: None, member.service_id: None} if id]
+            yield from [
+                ("service", id) for id in {old_service_id: None, member.service_id: None} if id
+            ]
         for id in update.removed_members:
-            before = self._drop(id)
+            old_service_id = self._drop(id)
             yield "member", id
-            if before:
-                yield "service", before
+            if old_service_id:
+                yield "service", old_service_id
 
 
 class NetworksView:
@@ -94,17 +96,17 @@ class NetworksView:
         self._lost: frozenset[str] = frozenset()
 
     def nodes(self) -> dict[str, NetworkMember]:
-        """Return the nodes that share a network with this one, by id, each as a member of the first
-        such network."""
-        found: dict[str, NetworkMember] = {}
+        """Return the nodes that share a network with this node, by id, each as a member of the
+        first such network."""
+        nodes_by_id: dict[str, NetworkMember] = {}
         for network in self.networks.values():
             for id, member in network.nodes.items():
                 if member.host and member.addresses:
-                    found.setdefault(id, member)
-        return found
+                    nodes_by_id.setdefault(id, member)
+        return nodes_by_id
 
     def lose(self, lost: frozenset[str]) -> tuple[Subject, ...]:
-        """Set the nodes that are unreachable from this one, and return the subjects that this
+        """Set the nodes that are unreachable from this node, and return the subjects that this
         changes."""
         changed, self._lost = lost ^ self._lost, lost
         touched: dict[Subject, None] = {}

@@ -1,4 +1,4 @@
-"""Both ends of ``cluster.call``: the caller's arguments, and the task's reply.
+"""The protocol of ``cluster.call``: how arguments reach the task, and its reply the caller.
 
 The arguments arrive in a secret file. The reply is the task's last output, in base64 on marked
 lines, so it reaches the caller as logs do: straight from the node, and not through the Raft log.
@@ -32,7 +32,7 @@ ARGUMENT_TYPES_FILE = ".pyswarm-argument-types"
 RESULT_BYTES_MAX = 8 * 1024 * 1024
 """In base64, a result must fit into the part of a task's log that survives rotation."""
 
-ERROR_CHARACTERS_MAX = 64 * 1024  # of an exception's message, and of its traceback
+ERROR_CHARACTERS_MAX = 64 * 1024  # the limit for an exception's message, and for its traceback
 
 MARK = "pyswarm-reply:"
 LINE_CHARACTERS = 16_000  # container engines split longer lines
@@ -40,7 +40,7 @@ LINE_CHARACTERS = 16_000  # container engines split longer lines
 
 def run_and_reply(name: str) -> NoReturn:
     """Call the function ``module:name``, write the reply, and end the process."""
-    # The function's own output goes to stderr, so that it cannot get between the reply's lines.
+    # The function's own output goes to stderr, so that it cannot interleave with the reply.
     output = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
     pid = os.getpid()
@@ -57,8 +57,8 @@ def run_and_reply(name: str) -> NoReturn:
         os._exit(0)  # only the original process replies
     text = b2a_base64(reply, newline=False).decode()
     output.write("\n")  # an interpreter's start-up code may have left a line open
-    for at in range(0, len(text), LINE_CHARACTERS):
-        output.write(f"{MARK}{text[at : at + LINE_CHARACTERS]}\n")
+    for start in range(0, len(text), LINE_CHARACTERS):
+        output.write(f"{MARK}{text[start : start + LINE_CHARACTERS]}\n")
     output.flush()
     os._exit(0)  # threads that the function has left running must not delay the result
 

@@ -1,4 +1,4 @@
-"""Imports a function by name, and chooses the event loop for an async one."""
+"""Imports a function by name, and chooses the event loop if it is async."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def load(name: str) -> Callable[..., Any]:
 def uses_trio(function: Callable[..., Any]) -> bool:
     """Return whether an async function is written for trio rather than asyncio.
 
-    A coroutine does not say which loop it needs. The names in the function's body decide, and if it
-    names neither library, the imports of its module.
+    A coroutine does not say which loop it needs. The names in the function's body decide. If the
+    body names neither library, the imports of its module decide.
     """
     import inspect
 

@@ -1,4 +1,4 @@
-"""Both ends of a function that runs as a service: the node describes the task in a file, and the
+"""Runs a function as a service. The node describes the task in a file, and the
 task's process rebuilds its ``TaskContext`` from that file.
 """
 
@@ -51,11 +51,12 @@ def _read_context() -> TaskContext:
 
 
 def _read(kind: str, path: str) -> bytes:
-    """Read a secret or config. A container has it at its path, a process below a directory."""
+    """Read a secret or config. In a container the file is at ``path``. For a process task it is
+    below the directory that an environment variable names."""
     directory = os.environ.get(f"PYSWARM_{kind.upper()}S_DIR", "/")
-    below = path.removeprefix(f"{SECRETS_ROOT}/") if kind == "secret" else path
-    moved = Path(directory, below.lstrip("/"))
-    return (moved if moved.exists() else Path(path)).read_bytes()
+    relative = path.removeprefix(f"{SECRETS_ROOT}/") if kind == "secret" else path
+    relocated = Path(directory, relative.lstrip("/"))
+    return (relocated if relocated.exists() else Path(path)).read_bytes()
 
 
 def serve(name: str) -> int:
@@ -64,7 +65,7 @@ def serve(name: str) -> int:
 
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     context = _read_context()
-    number, function = stop_signal(context.container.stop_signal), load(name)
+    signal_number, function = stop_signal(context.container.stop_signal), load(name)
     stopping, is_listening = threading.Event(), False
 
     def wait_stop(seconds: float | None) -> bool:
@@ -78,21 +79,27 @@ def serve(name: str) -> int:
         if not is_listening:
             sys.exit(STOPPED)
 
-    if number != signal.SIGKILL:
-        signal.signal(number, stop)
+    if signal_number != signal.SIGKILL:
+        signal.signal(signal_number, stop)
     result = function(attrs.evolve(context, wait_stop=wait_stop))
     if isinstance(result, Coroutine):
         run = _under_trio if uses_trio(function) else _under_asyncio
-        result = run(result, signal.SIGTERM if number == signal.SIGKILL else number, stopping.set)
+        result = run(
+            result,
+            signal.SIGTERM if signal_number == signal.SIGKILL else signal_number,
+            stopping.set,
+        )
     return result & 0xFF if isinstance(result, int) and result is not True else 0
 
 
-def _under_asyncio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[], None]) -> object:
+def _under_asyncio(
+    work: Coroutine[Any, Any, Any], signal_number: int, stop: Callable[[], None]
+) -> object:
     import asyncio
 
     async def main() -> object:
         task = asyncio.create_task(work)
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        asyncio.get_running_loop().add_signal_handler(signal_number, task.cancel)
         try:
             return await task
         except asyncio.CancelledError:
@@ -103,7 +110,9 @@ def _under_asyncio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[
     return asyncio.run(main())
 
 
-def _under_trio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[], None]) -> object:
+def _under_trio(
+    work: Coroutine[Any, Any, Any], signal_number: int, stop: Callable[[], None]
+) -> object:
     import trio
 
     async def main() -> object:
@@ -114,7 +123,7 @@ def _under_trio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[], 
                 stop()
                 scope.cancel()
 
-            signal.signal(number, lambda *_: token.run_sync_soon(cancel))
+            signal.signal(signal_number, lambda *_: token.run_sync_soon(cancel))
             return await work
         return STOPPED
 

@@ -84,7 +84,7 @@ def _convert_arguments(
 
 
 def _any_function(*args: object, **kwargs: object) -> None:
-    """Has the signature that is assumed for a function whose own is not known."""
+    """Provides the signature that is assumed if a function's signature is not known."""
 
 
 def _result_hint(function: Function) -> Any:

@@ -21,8 +21,8 @@ Lookup = Callable[[Kind, str], Secret | Config | None]
 
 
 def check_references(spec: TaskSpec, lookup: Lookup) -> None:
-    """Raise ``InvalidArgument`` if a reference in ``spec`` is malformed, has the file of another
-    one, or names a missing object."""
+    """Raise ``InvalidArgument`` if a reference in ``spec`` is malformed, has the same target file
+    as another reference, or names a missing object."""
     container = spec.container
     if container is None:
         return

@@ -4,10 +4,11 @@
 payload's length and a *keyed* digest. The digest shows without decryption whether two payloads are
 equal ("does this update change anything?"). It is keyed, so that nobody without the key can test
 guesses against it. Key id and length are authenticated with the ciphertext, so none of the three
-can be exchanged.
+can be swapped without detection.
 
 A nonce is 12 random bytes. For up to 2**32 payloads under one key, the probability of a collision
-is below 2**-32 (NIST SP 800-38D, 8.3). No swarm gets there, since each payload needs a commit.
+is below 2**-32 (NIST SP 800-38D, 8.3). No swarm reaches that number, since each payload needs a
+commit.
 
 ``rotate`` adds a new key for new payloads. Old payloads remain readable while their key is kept,
 and ``reseal`` moves them to the newest key. ``cryptography`` is imported when the first payload is
@@ -65,7 +66,7 @@ class Sealer:
 
     @property
     def keys(self) -> tuple[SealingKey, ...]:
-        """All keys, the sealing one last, for storage. They are secret."""
+        """All keys, for storage; the current sealing key is last. They are secret."""
         return tuple(self._keys.values())
 
     @property
@@ -122,8 +123,8 @@ class Sealer:
         key_id = self.key_id if key_id is None else key_id
         prepared = self._digests.get(key_id)
         if prepared is None:
-            own = hmac.digest(self._key(key_id).key, _DIGEST_PURPOSE, "sha256")
-            prepared = self._digests[key_id] = hmac.new(own, digestmod="sha256")
+            digest_key = hmac.digest(self._key(key_id).key, _DIGEST_PURPOSE, "sha256")
+            prepared = self._digests[key_id] = hmac.new(digest_key, digestmod="sha256")
         digest = prepared.copy()  # three times as fast as a new HMAC
         digest.update(data)
         return digest.digest()
@@ -144,7 +145,8 @@ class Sealer:
         return sealed if sealed.key_id == self.key_id else self.seal(self.open(sealed))
 
     def forget(self, key_id: int) -> None:
-        """Delete an old key, not the sealing one. Payloads that still need it become unreadable."""
+        """Delete a key other than the current one. Payloads that still need it become
+        unreadable."""
         assert key_id != self.key_id, "the current sealing key cannot be removed"
         if self._keys.pop(key_id, None) is None:
             raise UnknownSealingKey(key_id)

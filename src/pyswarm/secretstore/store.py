@@ -40,9 +40,9 @@ DUMP_FORMAT = 2  # format 1 encrypted only the payloads
 
 
 class SecretStore:
-    """Named, encrypted payloads, each readable by those to whom it is granted.
+    """Named, encrypted payloads, each readable only by its grantees.
 
-    ``sealer`` has the keys. Without one, a new key is created: to load a dump later, keep
+    ``sealer`` has the keys. Without a sealer, a new key is created: to load a dump later, keep
     ``store.sealer.keys``. ``entropy`` provides randomness for keys, nonces and ids.
     """
 

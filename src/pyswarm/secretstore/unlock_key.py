@@ -28,7 +28,7 @@ def _check_length(_: object, __: object, value: bytes) -> None:
 
 @attrs.frozen
 class UnlockKey:
-    """A key-encryption key. Only ``text`` shows it, not ``repr`` or ``str``."""
+    """A key-encryption key. Only ``text`` reveals the key, not ``repr`` or ``str``."""
 
     key: bytes = attrs.field(repr=False, validator=_check_length)
 
