@@ -57,7 +57,7 @@ def offer_sockets(sockets: ApiSockets) -> Iterator[None]:
 
 
 async def with_api_socket(task: TaskContext) -> TaskContext:
-    """Return the task with its mounts of Docker's socket redirected to the daemon's."""
+    """Return the task with its mounts of Docker's socket redirected to the daemon's socket."""
     mounts = await _redirect_mounts(task.container.mounts)
     if mounts == task.container.mounts:
         return task
@@ -68,7 +68,7 @@ async def mounts_own_socket(task: Task) -> bool:
     """Return whether a task mounts a socket at which this process listens.
 
     A mount refers to the socket's inode. So a task that an earlier process started keeps that
-    process's dead socket, and can never reach the new one.
+    process's dead socket, and can never reach the new socket.
     """
     mounts = await _redirect_mounts(task.spec.container.mounts if task.spec.container else ())
     return any(mount.type is MountType.BIND and _is_own_socket(mount.source) for mount in mounts)

@@ -2,9 +2,9 @@
 
 ``perform`` takes a :class:`~pyswarm.agent.Perform` and returns at once; when the executor has
 finished, the answer is posted as an :class:`~pyswarm.agent.OperationDone`. For each task, a more
-forceful operation cancels the ones that it replaces and begins when they have ended: SHUTDOWN
-cancels PREPARE and START, TERMINATE also SHUTDOWN, REMOVE everything. WAIT continues beside them,
-since it reports the exit code. A cancelled operation posts nothing.
+forceful operation cancels the operations that it supersedes and begins when they have ended:
+SHUTDOWN cancels PREPARE and START, TERMINATE also SHUTDOWN, REMOVE everything. WAIT continues
+beside them, since it reports the exit code. A cancelled operation posts nothing.
 
 The bridge watches a task's health check (:mod:`pyswarm.executors.health`) if the executor
 can probe: START completes when the task is healthy, and WAIT also completes when the task was

@@ -124,7 +124,7 @@ class Directories:
         return {path.name: path for path in live_directories}
 
     def resume_secrets(self, root: Path, running: Container[str]) -> None:
-        """Keep secrets in ``root`` again, and remove those of tasks that do not run.
+        """Keep secrets in ``root`` again, and remove the secrets of tasks that do not run.
 
         A new directory would not be hidden from surviving tasks, because it did not exist when they
         started.

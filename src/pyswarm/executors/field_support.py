@@ -52,7 +52,7 @@ class Support(Enum):
 
 
 def names() -> Iterator[str]:
-    """Yield the names of all fields in the model's order; nested ones after a dot."""
+    """Yield the names of all fields in the model's order; nested fields have dotted names."""
     parts = {
         "mounts": (Mount, {"bind": BindOptions, "volume": VolumeOptions, "tmpfs": TmpfsOptions}),
         "privileges": (Privileges, {}),

@@ -6,15 +6,16 @@ task's log, and never reaches the node. Stopping a task cancels it. It may clean
 for its grace period; then the executor abandons it, since Python cannot end code that ignores
 cancellation.
 
-A health check names a function too: ``Healthcheck(test=("CMD", "ready"))`` calls the one registered
-as ``checks={"ready": …}``. It receives the task and returns True or None for healthy, False for
-unhealthy (or an exit code); an exception is unhealthy, with the traceback in the task's log.
+A health check names a function too: ``Healthcheck(test=("CMD", "ready"))`` calls the function
+registered as ``checks={"ready": …}``. It receives the task and returns True or None for healthy,
+False for unhealthy (or an exit code); an exception is unhealthy, with the traceback in the task's
+log.
 
 In an asyncio application, async functions run in the application's own loop. Otherwise they are
-trio functions and share a second trio loop in a thread, so that one that blocks does not cost the
-node its heartbeats. Each plain function gets a thread, and learns from ``task.wait_stop`` that it
-should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop, as
-does a loop with a simulated clock, because another thread would run in real time.
+trio functions and share a second trio loop in a thread, so that a function that blocks does not
+cost the node its heartbeats. Each plain function gets a thread, and learns from ``task.wait_stop``
+that it should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop, as does
+a loop with a simulated clock, because another thread would run in real time.
 """
 
 from __future__ import annotations

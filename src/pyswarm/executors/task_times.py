@@ -1,7 +1,7 @@
 """Records when this node's tasks were prepared, started and ended, by its own clock.
 
 An agent's status reports have no timestamps, since managers add them, but a query to the node
-itself needs these times. The times are lost with the process: after a restart those of earlier
+itself needs these times. The times are lost with the process: after a restart, the times of earlier
 tasks are unknown.
 """
 
@@ -32,7 +32,7 @@ class TaskTimesTable:
         self._times: dict[str, TaskTimes] = {}
 
     def of(self, task_id: str) -> TaskTimes:
-        """Return a task's times; empty ones for an unknown task."""
+        """Return a task's times; all are 0.0 for an unknown task."""
         return self._times.get(task_id, TaskTimes())
 
     def note_started(self, task_id: str) -> None:

@@ -65,7 +65,7 @@ def check_ipam_config(subnet: str, gateway: str | None = None, range: str | None
     """Check the IPAM settings of a network.
 
     Raises:
-        InvalidArgument: one is invalid; the message is Docker's, ``ipam configuration: …``.
+        InvalidArgument: a setting is invalid; the message is Docker's, ``ipam configuration: …``.
     """
     try:
         outer = parse_cidr(subnet)

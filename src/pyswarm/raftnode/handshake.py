@@ -63,7 +63,7 @@ class Handshakes:
         self._asked: dict[str, float] = {}
 
     def handshake(self, *, asks: bool) -> Handshake:
-        """Return this member's handshake. With ``asks`` the peer answers with its own."""
+        """Return this member's handshake. ``asks`` requests the peer's handshake in return."""
         return FRAME_VERSION, asks, self._id, self._disk
 
     def hold(self, address: str, frame: bytes) -> None:

@@ -5,8 +5,8 @@ A snapshot is taken only after the log has grown by the size of the previous sna
 grow with the state. Each member takes it at a different time, so that the disks of a majority are
 always free for commits.
 
-The state machine makes or restores a snapshot one slice at a time; then the disk writes it in
-slices of its own.
+The state machine makes or restores a snapshot one slice at a time; the storage then writes the
+snapshot, also in slices.
 """
 
 from __future__ import annotations

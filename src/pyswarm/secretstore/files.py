@@ -1,7 +1,8 @@
 """The files that a task gets for its secrets and configs.
 
 A relative target lies under ``/run/secrets`` for a secret and under ``/`` for a config. An absolute
-one is used as it is. Paths are those *inside* the task; the executor maps them to real ones.
+target is used as it is. All paths are as the task sees them; the executor maps them to paths on the
+host.
 """
 
 from __future__ import annotations

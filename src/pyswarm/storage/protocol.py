@@ -55,7 +55,7 @@ class Identity:
 class Batch:
     """The writes of one Ready, in this order: snapshot, hard state, entries.
 
-    Entries replace whatever the log has from the first one's index.
+    The entries replace all entries in the log from their first index on.
     """
 
     hard_state: HardState | None = None

@@ -140,7 +140,8 @@ class SnapshotFiles:
         return [key for key in snapshots if key[0] < index]
 
     def remove_older(self, index: int, term: int) -> None:
-        """Remove the snapshots before this one, and partial files that a crash left."""
+        """Remove the snapshots before (``index``, ``term``), and partial files that a crash
+        left."""
         keep = snapshot_name(index, term)
         with disk_errors("a snapshot"):
             for name in self.files.list(self.directory):

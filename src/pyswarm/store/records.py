@@ -36,7 +36,7 @@ def keeps_records(store: Store, seconds: float) -> bool:
 
 
 def expire_requests(tx: Transaction, now: float) -> int:
-    """Delete records that are too old or too many; returns the number of deleted ones.
+    """Delete the records that are too old or exceed the limit; return how many were deleted.
 
     One call deletes at most :data:`EXPIRED_PER_TURN_MAX` and reads one record more.
     """

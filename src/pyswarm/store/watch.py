@@ -107,7 +107,8 @@ class CommitHistory:
 
 
 class Watch:
-    """A position in the history. ``version`` is that of the last commit taken, to resume from.
+    """A position in the history. ``version`` is the version of the last commit taken, from which a
+    new watch can resume.
 
     ``wake`` is called without arguments after each commit, and must not touch the store.
     """

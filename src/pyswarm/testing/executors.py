@@ -12,8 +12,8 @@ checks for executors that run programs (:mod:`.programs`) or declare their field
 The checks need tasks with certain behaviours. :class:`Behaviours` lists them, and each kind of
 executor has its own form of them: :class:`ShellBehaviours` if it runs programs,
 :class:`CallableBehaviours` if it runs functions. A check fails with an ``AssertionError`` that says
-what was expected; one that does not end within :data:`CHECK_SECONDS_MAX` fails too. The checks do
-not sleep: they wait for lines that a task prints.
+what was expected; a check that does not end within :data:`CHECK_SECONDS_MAX` fails too. The checks
+do not sleep: they wait for lines that a task prints.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from dnslib import (
 from pyswarm.network import Answer, Record
 
 QUESTION_BYTES_MAX = 4096
-"""Questions have a few hundred bytes; the largest ones with options are far below this."""
+"""The largest accepted question. Real questions have a few hundred bytes, even with options."""
 
 PLAIN_BYTES_MAX = 512  # the largest answer over UDP unless the question allows more
 # the largest answer over UDP in any case: more would be fragmented, and might not arrive

@@ -2,7 +2,8 @@
 
 The node holds the only reference to that namespace, so the kernel removes everything in it when the
 node ends, in whatever way. The host sees only the gateway (:mod:`.gateway`), so overlay addresses
-never conflict with the host's. All methods run in one thread, which has entered the namespace.
+never conflict with the host's addresses. All methods run in one thread, which has entered the
+namespace.
 """
 
 from __future__ import annotations

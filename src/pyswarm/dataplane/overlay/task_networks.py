@@ -338,7 +338,7 @@ class TaskNetworks:
 
     async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
-        # a second Kernel would mistake the first one's namespace for the host's
+        # A second Kernel would mistake the first Kernel's namespace for the host's namespace.
         async with self._opening:
             if self._kernel is None:
                 try:

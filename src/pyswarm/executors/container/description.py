@@ -99,5 +99,6 @@ def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
 
 
 def _kernel_architecture(name: str) -> str:
-    """Return the kernel's name of an architecture, as nodes report it. Podman reports Go's."""
+    """Return the kernel's name of an architecture, as nodes report it. Podman reports Go's name
+    instead."""
     return {"amd64": "x86_64", "arm64": "aarch64"}.get(name, name)

@@ -81,7 +81,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 @exported_by("pyswarm.executors")
 class ContainerExecutor(Recreatable):
     """Runs each task as a container of the engine at ``engine``: an address (``unix:///…``,
-    ``tcp://…``), or by default the one that the docker CLI would use.
+    ``tcp://…``), or by default the engine that the docker CLI would use.
 
     The other arguments replace parts of the engine's description of the node. Raises
     ``Unavailable`` if there is no engine, and ``InvalidArgument``.
@@ -144,8 +144,9 @@ class ContainerExecutor(Recreatable):
         return not self._namespaces.missing
 
     async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
-        """Remove the containers of the node ``node_id`` except those of ``tasks``, which are looked
-        up when they are needed. An engine that does not answer now may do so later."""
+        """Remove the containers of the node ``node_id`` that belong to none of ``tasks``. The
+        remaining containers are adopted when they are first needed. An engine that does not answer
+        now may do so later."""
         self._is_persistent = is_lasting
         self._files.take_up()
         self._leftovers.set_owner(node_id, {*tasks, *self._tasks})

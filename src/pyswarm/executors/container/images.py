@@ -1,7 +1,7 @@
 """Ensures that the engine has the images that tasks need.
 
-An existing image with a digest in its name needs no registry, nor does one that Podman built, which
-is named ``localhost/…``. Any other tag may have moved, so the registry is asked; if it does not
+An existing image is used without asking a registry if its name has a digest, or if Podman built it
+locally (``localhost/…``). Any other tag may have moved, so the registry is asked; if it does not
 answer, the node uses the image that it has.
 """
 

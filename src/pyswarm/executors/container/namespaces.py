@@ -2,7 +2,7 @@
 
 Podman accepts the path of a namespace, so the node creates one. Docker accepts only the namespace
 of another container, so each task has a second container, a *holder*, which only sleeps. It starts
-before the task's container and is removed when that one exits. Its image is one program of a few
+before the task's container and is removed when the task exits. Its image is one program of a few
 instructions, which the node uploads to an engine that lacks it. On Podman, only a task that also
 uses the engine's networks has a holder.
 
@@ -101,9 +101,9 @@ class Holders:
             },
         }
         with_first_endpoint(body, endpoints)
-        # People search for a task's container by its service's name: this one must not match.
+        # People search for a task's container by its service's name, so the holder's name omits it.
         name = HOLDER_NAME + token
-        async with self._create_lock:  # the first one may have to upload the image
+        async with self._create_lock:  # the first holder may have to upload the image
             try:
                 await create(self._client, name, body, HOLDER_LABEL)
             except NoSuchObject:
@@ -264,7 +264,7 @@ def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
 
 
 def hostname_file(task: TaskContext, container_id: str = "") -> TaskFile | None:
-    """Return an ``/etc/hostname`` to replace the one that Docker would mount from the holder; None
+    """Return an ``/etc/hostname`` to replace the file that Docker would mount from the holder; None
     if the service provides the file."""
     file = _etc_file("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
     targets = (*task.files, *(mount.target for mount in task.container.mounts))

@@ -1,4 +1,4 @@
-"""Translates an engine's container states and errors into those of executors."""
+"""Translates an engine's container states and errors into the executor protocol's types."""
 
 from __future__ import annotations
 

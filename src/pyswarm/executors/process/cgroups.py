@@ -207,7 +207,7 @@ def _move_processes(source: Path, target: Path) -> None:
 
 
 def _remove_group(parent: Path) -> None:
-    """Remove a node's directory with those of its tasks, unless they have processes."""
+    """Remove a node's group and the groups of its tasks, unless they have processes."""
     with suppress(OSError):
         Cgroups.remove([str(path) for path in (*parent.iterdir(), parent) if path.is_dir()])
 

@@ -398,7 +398,7 @@ class ProcessExecutor(Recreatable):
     async def logs(
         self, task_id: str, /, *, since: float = 0.0, follow: bool = False, tail: int | None = None
     ) -> AsyncGenerator[LogLine, None]:
-        """Yield the task's log lines, also those from before a restart of this node."""
+        """Yield the task's log lines, including lines from before a restart of this node."""
         task = self._tasks.get(task_id)
         if task is None and not await self._files.run(self._directories.has, task_id):
             raise TaskGone(f"No such container: {task_id}")
@@ -608,7 +608,8 @@ def check_directory(path: str) -> None:
 def host_resources(
     cpus: float | None, memory_bytes: int | None, generic: Sequence[GenericResource]
 ) -> Resources:
-    """Return the resources for the scheduler: the given amounts, or by default the host's."""
+    """Return the resources for the scheduler: the given amounts, or by default the host's
+    totals."""
     if cpus is None:
         affinity = getattr(os, "sched_getaffinity", None)
         cpus = float(len(affinity(0)) if affinity else os.cpu_count() or 1)

@@ -4,7 +4,7 @@ The zygote receives this file as source code, so it uses only the standard libra
 
 The supervisor listens at a socket in its task's *live directory* before it starts the task. A node
 finds a task through that socket and never through a process id, which could have been reused. The
-supervisor greets each node with a frame: its own process id, that of the task, the descriptors
+supervisor greets each node with a frame: its process id, the task's process id, the descriptors
 that it was given, and the first node's record of the task. The record contains the environment, so
 it is kept in memory only. When the task ends, the supervisor saves its messages about the start
 and the end in the file ``outcome``.

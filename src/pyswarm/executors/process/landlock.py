@@ -46,8 +46,8 @@ def deny(hidden: "list[str]", visible: "list[str]") -> None:
 def hide_other_processes() -> None:
     """Put this process into a domain of its own, if the kernel can do so without forbidding mounts.
 
-    A domain must restrict something. Connections to abstract Unix sockets of other programs are
-    the least that it can restrict, and a container cannot make those either.
+    A domain must restrict something. Connections to abstract Unix sockets of other programs are the
+    smallest thing that it can restrict, and a container cannot make such connections either.
     """
     if abi() >= ABI_SCOPE:
         enforce(create(0, SCOPE_ABSTRACT_UNIX_SOCKET))

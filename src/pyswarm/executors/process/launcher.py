@@ -5,7 +5,7 @@ that lives as long as the executor: its parent-death signal is bound to the *thr
 it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
 with it, except under live restore.
 
-A few supervisors whose jobs have ended are kept, so that the next tasks need no new ones.
+A few supervisors whose jobs have ended are kept, so that later tasks can reuse them.
 """
 
 from __future__ import annotations

@@ -160,7 +160,8 @@ def _has_magic(fd: int) -> bool:
 
 
 def _offsets_backwards(log: Path) -> Iterator[int]:
-    """Yield the indexed offsets of records in a file, and finally that of its first record."""
+    """Yield the indexed offsets of records in a file, newest first, and finally the offset of its
+    first record."""
     try:
         index = Path(f"{log}.index").read_bytes()
     except FileNotFoundError:

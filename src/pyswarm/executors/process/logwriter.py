@@ -106,7 +106,7 @@ class Log:
                 self.keep_only(generation, *needed)
 
     def keep_only(self, generation: int, stream: int) -> None:
-        """Replace a complete file by one that has only the records of ``stream``."""
+        """Rewrite a complete log file so that it has only the records of ``stream``."""
         path = self.path(generation)
         with open(path, "rb") as old, open(path + ".new", "wb", opener=open_private) as new:
             new.write(old.read(len(MAGIC)))
@@ -191,7 +191,7 @@ def open_private(path: str, flags: int) -> int:
 
 
 def restore_directory(path: str) -> None:
-    """Create a log directory again, with those above it, after a cleaner has removed it.
+    """Recreate a log directory and its parents, after a cleaner of temporary files removed them.
 
     The path is ``ROOT/tasks/ID/logs``. Raises ``PermissionError`` if another user has meanwhile
     taken the name of ``ROOT``, as anybody can in ``/tmp``.

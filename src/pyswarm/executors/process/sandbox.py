@@ -13,7 +13,8 @@ directory the target is really created, as a container engine would do.
 The plan is JSON:
 
 - ``hostname``; ``sysctls``; ``ipc``: whether the task has its own IPC namespace;
-- ``network``: the index of its network namespace among the passed descriptors, -1 for the host's;
+- ``network``: the index of its network namespace among the passed descriptors, or -1 to use the
+  host's network;
 - ``user``: if present, the index of the user namespace to enter first;
 - ``read_only``; ``writable``: directories that stay writable; ``staging``: an empty directory;
 - ``drop``: capabilities by number;
@@ -264,8 +265,8 @@ def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
 
 
 def hide(plan: "dict[str, Any]") -> "dict[str, int]":
-    """Cover the hidden paths, and mount the kept ones again. Return the devices of the directories
-    that now cover others, by path. They are still writable."""
+    """Cover the plan's ``hide`` paths, and mount its ``keep`` paths again. Return the device number
+    of each covering tmpfs, by path. These mounts are still writable."""
     saved = {path: save_mount(path) for path in plan["keep"] if os.path.lexists(path)}
     covers: dict[str, int] = {}
     files = []

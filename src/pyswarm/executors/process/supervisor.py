@@ -208,7 +208,7 @@ class Supervisor:
         """Become a command beside the task, in the child; never returns.
 
         The frame holds directory, uid, gid and groups, number of arguments, the arguments, and the
-        environment; everything else is the task's.
+        environment; all other settings are inherited from the task.
         """
         values = iter(read_frame(request))
         self.directory = next(values)
@@ -231,7 +231,7 @@ class Supervisor:
         input, or -1. A step that fails is reported on ``error_fd``."""
         step = "setup"
         try:
-            # A group of its own: a task that signals its group does not hit its supervisor.
+            # The task gets a new process group, so that signals to its group miss the supervisor.
             if os.isatty(out):
                 self.take_terminal(out)
                 err = out
@@ -354,7 +354,7 @@ class Supervisor:
         self.report(f"exit {code}{reason}")
 
     def wait_for_next(self) -> bool:
-        """Close what is left of the task, and wait. Return whether the node sends another one."""
+        """Close what is left of the task, and wait. Return whether the node sends another task."""
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if not self.is_reusable or self.is_terminating or self.status is None:
             return False
@@ -431,7 +431,8 @@ class Supervisor:
             os.kill(self.main, number)
 
     def read_output(self, fd: int) -> bool:
-        """Move available output to the log, or keep a probe's; return whether more may follow."""
+        """Move available output to the log, or to a probe's buffer; return whether more may
+        follow."""
         try:
             data = os.read(fd, CHUNK_BYTES)
         except BlockingIOError:
@@ -485,7 +486,7 @@ class Supervisor:
                 time.sleep(0.001)
 
     def kill_groups(self) -> None:
-        """Kill the processes that this one has started, and their groups."""
+        """Kill the processes that this supervisor has started, and their groups."""
         self.signal_task(signal.SIGKILL)
         kill_group(self.main)  # a group keeps its id after its leader has exited
         for pid in (*self.probes, *self.executions):
@@ -614,7 +615,7 @@ def read_exactly(size: int, fd: int) -> bytes:
 
 
 def read_frame(fd: int) -> "list[str]":
-    """Read a frame and return its fields. ``Launch.frame`` lists those of the first one."""
+    """Read a frame and return its fields. ``Launch.frame`` lists the fields of a task's frame."""
     size = int.from_bytes(read_exactly(4, fd), "big")
     return read_exactly(size, fd).decode("utf-8", "surrogateescape").split("\0")
 

@@ -1,9 +1,9 @@
 """Mounts the file systems that volumes' options ask for, while tasks use them.
 
-A mount is created when the first task that uses the volume starts, is shared by all of them, and
-ends with the last. A thread creates it in a mount namespace of its own: so the host never sees it,
-and it ends with the thread, also when the node is killed. Tasks receive copies of the mount as
-descriptors.
+A mount is created when the first task that uses the volume starts, is shared by all tasks that use
+the volume, and is removed when the last of them ends. A thread creates it in a mount namespace of
+its own: so the host never sees it, and it ends with the thread, also when the node is killed. Tasks
+receive copies of the mount as descriptors.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The invariants of every history of a Raft cluster.
 
-They are those of figure 3.2 in Ongaro's dissertation, *Consensus: Bridging Theory and Practice*.
-One object watches all members: it receives every Ready and every change of role, and raises
-:class:`Violation`.
+The invariants come from figure 3.2 in Ongaro's dissertation, *Consensus: Bridging Theory and
+Practice*. One object watches all members: it receives every Ready and every change of role, and
+raises :class:`Violation`.
 """
 
 from __future__ import annotations
