@@ -1,5 +1,5 @@
-"""Internal: the swarm's invariants, with one module for each subject. Those of stores and commits
-are in ``state``."""
+"""Internal: the swarm's invariants, with one module for each subject. The invariants of stores and
+commits are in ``state``."""
 
 from pyswarm.invariants.state import (
     Checker as Checker,

@@ -14,7 +14,7 @@ _WAITING = (UpdateState.UPDATING, UpdateState.PAUSED)
 
 
 def check_approvals(view: Reader, commit: Commit) -> Iterator[Violation]:
-    """Check the services that ``commit`` concerns, in a store that holds it."""
+    """Check the services that ``commit`` affects. ``view`` is the store after the commit."""
     ids = dict.fromkeys(
         change.id if change.kind == "service" else (change.new or change.old).service_id
         for change in commit.changes
@@ -22,28 +22,30 @@ def check_approvals(view: Reader, commit: Commit) -> Iterator[Violation]:
     )
     for id in ids:
         service = view.service(id)
-        if service is None or not _waits(service):
+        if service is None or not _needs_approval(service):
             continue
-        taken = dict.fromkeys(
+        slots = dict.fromkeys(
             (task.slot, "" if task.slot else task.node_id)
             for task in view.tasks_of_service(id)
-            if _is_of_update(task, service)
+            if _is_created_by_update(task, service)
         )
-        if len(taken) > (allowed := int(service.spec.labels[LABEL])):
+        if len(slots) > (allowed := int(service.spec.labels[LABEL])):
             description = (
-                f"{service.spec.name}: {len(taken)} slots are taken, {allowed} are approved"
+                f"{service.spec.name}: {len(slots)} slots are taken, {allowed} are approved"
             )
             yield Violation("approvals", description)
 
 
-def _waits(service: Service) -> bool:
+def _needs_approval(service: Service) -> bool:
+    """Return whether a service has an update that pauses for approval and was not approved yet."""
     status = service.update_status
     if status is None or status.state not in _WAITING or LABEL not in service.spec.labels:
         return False
     return not status.held_at or status.held_at >= status.resumed_at
 
 
-def _is_of_update(task: Task, service: Service) -> bool:
+def _is_created_by_update(task: Task, service: Service) -> bool:
+    """Return whether the service's current update created a task that is still kept."""
     status = service.update_status
     assert status is not None
     return (

@@ -16,9 +16,9 @@ from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, 
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.store import Commit, Reader
 
-RESERVATIONS_FORMAT = 4  # until all managers have it, tasks store no kept or reserved room
-FAILURES_AVOIDED = 5
-FAILURES_COUNT_S = 300.0
+RESERVATIONS_FORMAT = 4  # until all managers use this format, tasks store no kept or reserved room
+FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there
+FAILURES_COUNT_S = 300.0  # how long a failure counts as recent
 
 
 def check_contention(view: Reader, commit: Commit) -> Iterator[Violation]:
@@ -40,12 +40,12 @@ def _is_waiting(task: Task) -> bool:
     return task.state is TaskState.PENDING and _is_active(task)
 
 
-def _holds(task: Task) -> bool:
+def _occupies_node(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
 
 
 class _Decisions:
-    """One commit, and the store after it."""
+    """Checks the scheduling decisions of one commit against the store after that commit."""
 
     def __init__(self, view: Reader, commit: Commit) -> None:
         self._view, self._commit = view, commit
@@ -60,7 +60,7 @@ class _Decisions:
         for kind, old, new, because in self._commit.changes:
             if kind != "task" or new is None or new.node_id in self._changed:
                 continue
-            if _holds(new) and (old is None or old.state < TaskState.ASSIGNED):
+            if _occupies_node(new) and (old is None or old.state < TaskState.ASSIGNED):
                 yield from self._check_placement(new, old)
             elif old is not None and _is_active(old) and not _is_active(new) and old.node_id:
                 yield from self._check_stop(new, because.code)
@@ -85,13 +85,14 @@ class _Decisions:
         return node.description.resources.nano_cpus if node and node.description else default
 
     def _tasks_on(self, node_id: str) -> list[Task]:
-        return list(filter(_holds, self._view.tasks_of_node(node_id)))
+        return list(filter(_occupies_node, self._view.tasks_of_node(node_id)))
 
     def _previous(self, task: Task) -> Task | None:
         return self._before.get(task.id, task)
 
     def _kept_on(self, node_id: str) -> dict[str, int]:
-        """Return the CPUs that waiting tasks keep on a node beside the tasks there, by task id."""
+        """Return, by task id, the CPUs that are kept on a node for waiting tasks whose predecessors
+        have left it."""
         present = {task.id for task in self._tasks_on(node_id)}
         return {
             task.id: room.reservations.nano_cpus
@@ -108,7 +109,7 @@ class _Decisions:
             yield Violation("kept room", f"{task.name} took the room that another slot keeps")
         if task.service_id in self._changed and old is not None:
             return
-        yield from self._avoids_failures(task)
+        yield from self._check_avoids_failures(task)
         may_have_kept_room = task.origin is not TaskOrigin.CREATED or task.queued_at
         is_returning = may_have_kept_room if old is None else old.kept_room is not None
         if is_returning or task.takes_over or not _cpus([task]):
@@ -127,18 +128,18 @@ class _Decisions:
                 ]
             )
         for other in self._waiting:
-            was = self._previous(other)
-            if was is None or not _is_waiting(was) or other.service_id in self._changed:
+            previous = self._previous(other)
+            if previous is None or not _is_waiting(previous) or other.service_id in self._changed:
                 continue
-            if other.service_id != task.service_id and self._queue_position(was) < turn:
-                yield from self._check_overtaking(task, other, was, free)
+            if other.service_id != task.service_id and self._queue_position(previous) < turn:
+                yield from self._check_overtaking(task, other, previous, free)
 
     def _check_overtaking(
-        self, task: Task, ahead: Task, was: Task, free: int
+        self, task: Task, ahead: Task, previous: Task, free: int
     ) -> Iterator[Violation]:
         """Check a placement against a task that comes earlier in the queue and still waits."""
         need, node_id = _cpus([ahead]), task.node_id
-        if ahead.reserved_on == was.reserved_on == node_id and free < need:
+        if ahead.reserved_on == previous.reserved_on == node_id and free < need:
             yield Violation("reservations", f"{task.name} took the room of {ahead.name}")
         if self._policy(ahead).is_gang or ahead.node_id or self._policy(task).is_gang:
             return
@@ -151,17 +152,19 @@ class _Decisions:
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
 
-    def _avoids_failures(self, task: Task) -> Iterator[Violation]:
+    def _check_avoids_failures(self, task: Task) -> Iterator[Violation]:
+        """Check that a task did not return to a node where it keeps failing, if another had
+        room."""
         if task.takes_over or self._policy(task).is_gang:
             return
         siblings = self._view.tasks_of_service(task.service_id)
         recorded = {failure for sibling in siblings for failure in sibling.failures}
-        own = [
+        recent = [
             failure
             for failure in task.failures
             if failure.at + FAILURES_COUNT_S > self._commit.stamp
         ]
-        if sum(failure.node_id == task.node_id for failure in own) < FAILURES_AVOIDED:
+        if sum(failure.node_id == task.node_id for failure in recent) < FAILURES_AVOIDED:
             return
         suspects = {failure.node_id for failure in recorded} | {other.node_id for other in siblings}
         for node in self._view.nodes():
@@ -199,7 +202,7 @@ class _Decisions:
         if node is None or node.state is NodeState.DOWN or not _cpus([task]):
             return
         if policy.is_gang:
-            if code == "update-old-task" and _holds(task) and not successor.reserved_on:
+            if code == "update-old-task" and _occupies_node(task) and not successor.reserved_on:
                 yield Violation("gang updates", f"{task.name} stopped for a task without room")
             return
         is_outranked = any(
@@ -214,9 +217,10 @@ class _Decisions:
             yield Violation("kept room", f"the slot of {task.name} has lost its room")
 
     def _check_victim(self, task: Task) -> Iterator[Violation]:
+        """Check that a preempted task really had to make room."""
         evicted = [c.new for c in self._commit.changes if c.because.code == "evicted"]
         if any(other.err != task.err for other in evicted if other is not None):
-            # An earlier task in the queue chose its victims without knowing of the later one.
+            # An earlier task in the queue chose its victims without knowing of the later task.
             return
         kept = {task.kept_room.task_id for task in self._waiting if task.kept_room is not None}
         staying = [
@@ -227,9 +231,9 @@ class _Decisions:
             for other in self._waiting
             if self._queue_position(other)[0] < self._queue_position(task)[0]
         )
-        coming = [other for other in higher if other.reserved_on == task.node_id]
-        needed = _cpus([task, *staying, *coming]) + sum(self._kept_on(task.node_id).values())
-        if coming and needed <= self._capacity(task.node_id):
+        incoming = [other for other in higher if other.reserved_on == task.node_id]
+        needed = _cpus([task, *staying, *incoming]) + sum(self._kept_on(task.node_id).values())
+        if incoming and needed <= self._capacity(task.node_id):
             yield Violation("needless victim", f"{task.name} was {task.err}, which fits beside it")
 
     def _check_rebalance(self, moves: list[Task]) -> Iterator[Violation]:

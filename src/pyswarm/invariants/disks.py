@@ -2,7 +2,7 @@
 lead with a full disk.
 
 A vote that is forgotten in a crash may elect two leaders in a term; a forgotten acknowledgement may
-lose committed entries (dissertation, 3.8). So both are compared with the disk's
+lose committed entries (Ongaro's Raft dissertation, 3.8). So both are compared with the disk's
 contents when they are sent. See :mod:`pyswarm.invariants.state`.
 """
 

@@ -10,7 +10,7 @@ from pyswarm.model import Lock
 from pyswarm.store import Commit
 
 LOCK_LABEL, TOKEN_LABEL = "lock", "token"
-"""The labels by which a simulated fenced write names its lease."""
+"""The labels in which a simulated fenced write records its lock's name and token."""
 
 
 class LockHistory:

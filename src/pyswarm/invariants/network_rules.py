@@ -23,7 +23,7 @@ class _NodeView:
     """A node's view of ports and networks since its last start, and the rules that it has
     applied."""
 
-    life: int
+    life: int  # identifies the node's current run, and changes when it restarts
     traffic: TrafficView = attrs.field(factory=TrafficView)
     networks: NetworksView = attrs.field(factory=NetworksView)
     rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
@@ -51,7 +51,7 @@ class ForwardingRuleChecker:
         return received
 
     def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
-        """Yield each difference between a node's rules and those that follow from the store."""
+        """Yield each difference between a node's rules and the rules that follow from the store."""
         ports, table = _published(store), NetworkTable(store)
         for host in hosts:
             node = store.node(host.node_id)
@@ -78,7 +78,7 @@ def _difference(actual: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
 
 
 def _published(store: Store) -> dict[tuple[str, int], list[str]]:
-    """Return each published port with the tasks that it leads to."""
+    """Return each published port with the ids of the tasks that it forwards to."""
     return {
         (str(port.protocol), port.published_port): sorted(
             [task.id for task in store.tasks_of_service(service.id) if task.takes_traffic]

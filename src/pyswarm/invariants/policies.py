@@ -78,7 +78,7 @@ def _check_preemption(
 
 
 def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
-    """Check that a task that needs nothing of its node goes to one with the highest affinity."""
+    """Check that a task without resource needs goes to a node with the highest affinity."""
     if any(map(_may_change_affinities, commit.changes)):
         return
     for change in commit.changes:

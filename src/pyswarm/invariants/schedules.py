@@ -15,17 +15,18 @@ LABEL = "pyswarm.schedule"
 OVERDUE_S = 5.0  # a run that is due begins with the next turn, or is counted as missed
 
 
-_CARRIED_OUT = ("schedule-due", "schedule-busy", "schedule-late")
+# The reasons with which the leader processes a due minute: it starts a run, or counts it as missed.
+_PROCESSED_CODES = ("schedule-due", "schedule-busy", "schedule-late")
 
 
 @attrs.define
 class _Job:
     schedule: str
-    began: float  # the time from which the schedule holds
-    until: float  # the time up to which it was processed
+    began: float  # the time from which runs are counted
+    until: float  # the time up to which the schedule was processed
     runs: int = 0
     last: int = 0  # the last minute with a run
-    missed: int = 0  # how many runs had been missed when it began
+    missed: int = 0  # how many runs had been missed when the counting began
 
 
 class ScheduledRuns:
@@ -35,18 +36,20 @@ class ScheduledRuns:
         self._jobs: dict[str, _Job] = {}
 
     def count(self, commit: Commit) -> Iterator[Violation]:
-        """Check the jobs that ``commit`` concerns. Call this for every commit."""
+        """Check the jobs that ``commit`` changes. Call this for every commit."""
         for service, code in _jobs_of(commit):
-            yield from self._changed(service, code)
+            yield from self._check_change(service, code)
 
-    def _changed(self, service: Service, code: str) -> Iterator[Violation]:
+    def _check_change(self, service: Service, code: str) -> Iterator[Violation]:
         status = service.job_status
         assert status is not None
         until = status.scheduled_until
         schedule = service.spec.labels[LABEL]
         job = self._jobs.setdefault(service.id, _Job(schedule, until, until))
-        if code not in _CARRIED_OUT and until != job.until:
-            # The count restarts with another schedule, or if a request in its commit hides a run.
+        if code not in _PROCESSED_CODES and until != job.until:
+            # Start counting afresh. Either the schedule was changed, or a request changed the
+            # service in the same commit as a run. The change then has the request's reason, so it
+            # does not show whether the run was started or missed.
             missed = status.missed if schedule == job.schedule else 0
             job = _Job(schedule, until, until, last=job.last, missed=missed)
             self._jobs[service.id] = job
@@ -75,7 +78,8 @@ class ScheduledRuns:
 
 
 def check_overlaps(view: Reader, commit: Commit) -> Iterator[Violation]:
-    """Check the tasks of the jobs that ``commit`` concerns, in a store that holds it."""
+    """Check that runs of the jobs that ``commit`` changes overlap only where that is allowed.
+    ``view`` is the store after the commit."""
     for service, _ in _jobs_of(commit):
         if service.spec.labels.get(f"{LABEL}.overlap") == "allow":
             continue
@@ -89,7 +93,7 @@ def check_overlaps(view: Reader, commit: Commit) -> Iterator[Violation]:
 
 
 def _jobs_of(commit: Commit) -> Iterator[tuple[Service, str]]:
-    """Yield the jobs that changed, each with the code of the reason."""
+    """Yield the scheduled jobs that changed, each with the reason code of its change."""
     for change in commit.changes:
         if change.kind == "service" and change.new is not None and LABEL in change.new.spec.labels:
             yield change.new, change.because.code

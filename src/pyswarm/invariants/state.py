@@ -1,8 +1,8 @@
 """The swarm's invariants, which the simulator, tests and ``cluster.check()`` use.
 
 There are two kinds. A :class:`Checker` watches a simulated history event by event and remembers
-what it needs. The functions below look at one store: ``check_view`` runs those that always hold,
-``check_settled`` those that hold once everything has converged.
+what it needs. The functions below look at one store: ``check_view`` checks the invariants that
+always hold, and ``check_settled`` adds the invariants that hold once everything has converged.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Checker(Protocol):
     """Watches a history. ``host`` has ``name`` and ``machine``."""
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:
-        """Check one effect of a node; yield what it violates."""
+        """Check one effect of a node; yield any violations."""
         ...
 
 
@@ -71,7 +71,7 @@ class SameCommits:
     def __init__(self, digest_every: int = 16) -> None:
         self._commits: dict[int, Commit] = {}
         self._digests: dict[int, str] = {}
-        self._memories: dict[str, Digest] = {}
+        self._digest_caches: dict[str, Digest] = {}
         self._digest_every = digest_every
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
@@ -82,8 +82,8 @@ class SameCommits:
         if first is not commit and not _equal(first, commit):
             yield Violation("equal commits", f"version {commit.version} differs on {host.name}")
         if commit.version % self._digest_every == 0 and _is_at(host, commit.version):
-            memory = self._memories.setdefault(host.name, Digest())
-            digest = host.machine.store.digest(memory)
+            cache = self._digest_caches.setdefault(host.name, Digest())
+            digest = host.machine.store.digest(cache)
             if self._digests.setdefault(commit.version, digest) != digest:
                 yield Violation(
                     "equal digests", f"the store of {host.name} differs at {commit.version}"
@@ -95,17 +95,17 @@ def _is_at(host: Any, version: int) -> bool:
     return bool(host.machine.manager is not None and host.machine.store.version == version)
 
 
-def _equal(one: Commit, other: Commit) -> bool:
+def _equal(first: Commit, second: Commit) -> bool:
     return (
-        one.stamp == other.stamp
-        and len(one.changes) == len(other.changes)
-        and all(map(_is_same, one.changes, other.changes))
+        first.stamp == second.stamp
+        and len(first.changes) == len(second.changes)
+        and all(map(_is_same, first.changes, second.changes))
     )
 
 
-def _is_same(one: Change, other: Change) -> bool:
-    has_id = one.new is not None or one.id == other.id
-    return has_id and one.kind == other.kind and one.new == other.new
+def _is_same(first: Change, second: Change) -> bool:
+    has_id = first.new is not None or first.id == second.id
+    return has_id and first.kind == second.kind and first.new == second.new
 
 
 class ForwardOnly:
@@ -247,7 +247,7 @@ def wanted_tasks(view: Reader, service: Service) -> list[Task]:
 
 
 def _slot_holders(view: Reader, service: Service) -> list[Task]:
-    """Return the tasks that should run, without the successors that wait beside a running one."""
+    """Return the tasks that should run, without the successors that wait beside a running task."""
     wanted = wanted_tasks(view, service)
     running = {task.slot or task.node_id for task in wanted if task.state is TaskState.RUNNING}
     return [t for t in wanted if not (is_unplaceable(t) and (t.slot or t.node_id) in running)]
@@ -273,7 +273,7 @@ def _check_one_per_node(view: Reader, service: Service) -> Iterator[Violation]:
 
 def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
     """Check that no task should run on a node that is down or drained, unless it stays on a drained
-    one because its successor finds no place."""
+    node because its successor cannot be placed."""
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):
@@ -290,11 +290,12 @@ def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
 def check_rebuilt_reconcilers(
     store: Store, now: float, live: Iterable[Any], rng: Rng
 ) -> list[Violation]:
-    """Check that a reconciler rebuilt from the store decides like the long-lived one.
+    """Check that a reconciler rebuilt from the store makes the same decisions as the live
+    reconciler.
 
-    Call this when the live ones have nothing to do: then the rebuilt ones have nothing to write
-    either, and no deadline that the live ones would miss. (A live one may wake for an obsolete
-    deadline, and do nothing.)
+    Call this when the live reconcilers have nothing to do. The rebuilt reconcilers must then have
+    nothing to write either, and no deadline that the live reconcilers would miss. (A live
+    reconciler may wake for an obsolete deadline, and do nothing.)
     """
     originals = list(live)
     deadlines = [reconciler.wake_at() for reconciler in originals]
@@ -320,7 +321,8 @@ def check_rebuilt_reconcilers(
 
 
 def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:
-    """Compare the addresses in use with those that the store's objects have."""
+    """Check that the live allocator has no more and no fewer addresses in use than an allocator
+    that is rebuilt from the store's objects."""
     return [
         Violation(
             "leases", f"{reconciler.used()} addresses are in use, {fresh.used()} have a holder"
@@ -331,7 +333,8 @@ def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]
 
 
 def unconverged_services(store: Store) -> list[str]:
-    """Return what has not converged: updates in progress, and tasks that should run or stop."""
+    """Describe everything that has not converged: updates in progress, and tasks that should run or
+    stop."""
     reasons = []
     for service in store.services():
         status = service.update_status

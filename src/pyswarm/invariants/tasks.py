@@ -33,12 +33,12 @@ from pyswarm.store import Change, Commit, Reader
 Key = tuple[str, str]
 Slot = tuple[str, int, str]
 
-_LEFT_HALF_DONE = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+_PAUSED_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 _UNDER_WAY = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 class UpdatesRespectSettings:
-    """No update replaces more slots at once than its parallelism, and a start-first one stops no
+    """No update replaces more slots at once than its parallelism, and a start-first update stops no
     task before its successor runs.
 
     So all other slots keep their running tasks, apart from failures.
@@ -157,7 +157,8 @@ class TasksStartOnce:
 
 
 class SecretsReachOnlyTheirNodes:
-    """Payloads are sent only to nodes with a task that may see them."""
+    """The contents of secrets and configs (payloads) are sent only to nodes with a task that may
+    see them."""
 
     def __init__(self) -> None:
         self._parts: dict[str, list[Assignments]] = {}  # by session
@@ -188,7 +189,8 @@ def visible_payloads(task: Task) -> Iterator[Key]:
 
 
 def check_lifecycles(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> list[Violation]:
-    """Check a store that has converged. ``held`` pairs node ids with their payloads."""
+    """Check a store that has converged. ``held`` pairs node ids with the secrets and configs that
+    each node has."""
     return [*_check_payloads_deleted(view, held), *_check_history_limit(view), *_check_specs(view)]
 
 
@@ -204,7 +206,7 @@ def _check_payloads_deleted(
 
 
 def _check_history_limit(view: Reader) -> Iterator[Violation]:
-    """Check that no slot keeps more tasks, with the running one, than the history limit."""
+    """Check that no slot keeps more tasks, including the running task, than the history limit."""
     limit = view.swarm.spec.task_history_retention_limit
     for service in view.services():
         if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
@@ -230,7 +232,7 @@ def _check_specs(view: Reader) -> Iterator[Violation]:
     """Check that every running task has its service's spec, apart from the placement."""
     for service in view.services():
         status = service.update_status
-        if status is not None and status.state in _LEFT_HALF_DONE:
+        if status is not None and status.state in _PAUSED_STATES:
             continue
         if waits_for_room(view, service):
             continue
@@ -240,6 +242,6 @@ def _check_specs(view: Reader) -> Iterator[Violation]:
                 continue
             if not task.slot and _is_paused(view, task.node_id):
                 continue  # A paused node keeps a global service's task through an update.
-            same = (task.spec.container, task.spec.force_update, task.spec.networks)
-            if same != (wanted.container, wanted.force_update, wanted.networks):
+            actual = (task.spec.container, task.spec.force_update, task.spec.networks)
+            if actual != (wanted.container, wanted.force_update, wanted.networks):
                 yield Violation("specs", f"task {task.name} is not of the service's spec")

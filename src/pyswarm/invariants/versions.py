@@ -14,13 +14,13 @@ from pyswarm.node import Published, SendTo
 
 class OldVersionsCanRead:
     """No node of an older version receives a field that it does not know, in a commit or a message:
-    it would refuse all of it."""
+    it would reject the whole commit or message."""
 
     def __init__(self, host_at: Callable[[str], Any]) -> None:
         self._host_at = host_at
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
-        """Check what an old node reads."""
+        """Check a message or commit that a node of an older version receives."""
         if isinstance(effect, SendTo):
             reader = self._host_at(effect.addr)
             values: tuple[Any, ...] = (effect.message,)

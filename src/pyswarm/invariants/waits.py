@@ -22,8 +22,8 @@ from pyswarm.store import Reader
 def check_waits(view: Reader) -> Iterator[Violation]:
     """Check a store in which nothing changes any more.
 
-    A wait for the service must have an outcome, and an update may only stall on slots in which it
-    has stopped a task.
+    A client that waits for a service to converge must get a result or an error, and an update may
+    only stall on slots in which it has stopped a task.
     """
     for service in view.services():
         if service.job_status is not None:
@@ -36,7 +36,8 @@ def check_waits(view: Reader) -> Iterator[Violation]:
 
 
 def _is_stalled(view: Reader, service: Service) -> bool:
-    """Return whether a stop-first update leaves old tasks running although it could stop one."""
+    """Return whether a stop-first update leaves old tasks running although it could stop
+    another."""
     status = service.update_status
     if status is None or not status.state.is_under_way:
         return False
@@ -57,6 +58,6 @@ def _is_stalled(view: Reader, service: Service) -> bool:
 
 
 def _is_paused(view: Reader, node_id: str) -> bool:
-    """Return whether a node keeps its tasks and takes no new ones."""
+    """Return whether a node keeps its tasks and takes no new tasks."""
     node = view.node(node_id)
     return node is not None and node.spec.availability is Availability.PAUSE

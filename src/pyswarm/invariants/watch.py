@@ -21,8 +21,9 @@ from pyswarm.raft.message import AppendReply, VoteReply
 
 
 def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Checker, ...]]:
-    """Return new checkers by the type of the effect, or of the message if it sends one.
-    ``host_at`` finds the host with an address."""
+    """Return new checkers, keyed by the type of effect that they observe. For an effect that sends
+    a message, the key is the type of the message. ``host_at`` returns the host with a given
+    address."""
     promises, can_read = AcknowledgedStateIsDurable(), OldVersionsCanRead(host_at)
     commits = SameCommits(), ForwardOnly(), UpdatesRespectSettings(), FullDisksDoNotLead()
     return {

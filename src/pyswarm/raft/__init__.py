@@ -6,6 +6,10 @@ member does: ``election``, ``leadership``, ``replication``, ``follower``, ``memb
 ``starts``, ``dispatch`` (which handler a message goes to), and ``replica``, the public interface.
 ``pipeline`` is shared by all drivers, ``wire`` encodes messages, ``disaster`` makes a new cluster
 from one member's disk.
+
+Section and figure numbers in this package, such as (4.2.1), refer to Diego Ongaro's dissertation
+"Consensus: Bridging Theory and Practice" (2014). A *Ready* is one batch of work that a replica
+hands to its driver; see ``ready``.
 """
 
 from pyswarm.env import Rng

@@ -3,17 +3,17 @@
 **Times.** The replica counts ticks; the driver decides how long one is, by default ``TICK_SECONDS``
 = 50 ms. A leader sends heartbeats every 3 ticks (150 ms). A follower that hears nothing for its
 *election timeout*, which is chosen at random each time from 12 to 24 ticks (0.6-1.2 s), starts an
-election. So after a crash of one leader of three
+election. So after the leader of three members crashes:
 
 - the first of the two survivors notices after 0.6-1.2 s (0.8 s on average),
-- it leads after two more round trips and one fsync;
+- that member leads after two more round trips and one fsync;
 - if both notice at almost the same time, their votes split, and the next try comes after 0.3-0.6 s.
 
 That is under 2 s at the 99th percentile. Shorter timeouts would cause needless elections when a
 host stalls: a leader that does nothing for 0.6 s (a long garbage collection, a busy loop) steps
 down. Where hosts are slow or far apart, raise ``election_timeout_ticks``: it should be ten times
-the round trip and a few times the longest stall (dissertation, 9.2), and at least three heartbeats,
-so that one lost heartbeat costs nothing.
+the round trip and a few times the longest stall (Ongaro's Raft dissertation, 9.2), and at least
+three heartbeats, so that one lost heartbeat costs nothing.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pyswarm.raft.entry import MemberID
 TICK_SECONDS = 0.05
 """The length of a tick that the defaults below assume."""
 ENTRY_BYTES_MAX = 8 * 1024 * 1024
-"""The largest command: an entry is sent in one message and sealed as one record, so a large one
+"""The largest command: an entry is sent in one message and sealed as one record, so a large entry
 delays all entries after it."""
 
 
@@ -75,7 +75,8 @@ class RaftConfig:
     within ``1 / 8``, and the driver calls ``Replica.forget_lease`` whenever it skips ticks."""
     batch_learners: bool = False
     """Send learners the committed entries at most once per heartbeat, so that many learners do
-    not slow writes. A learner that reads, or that ``Replica.expedite`` names, is served at once."""
+    not slow writes. A learner that reads, or that was passed to ``Replica.expedite``, is served at
+    once."""
 
     def __attrs_post_init__(self) -> None:
         if self.election_timeout_ticks < 3 * self.heartbeat_ticks:

@@ -1,14 +1,14 @@
 """The configuration of the Raft group: its voters and learners, and their ids.
 
 A configuration is replicated whole, as the data of a MEMBERSHIP entry, and every member uses the
-latest one in its log, committed or not (dissertation, 4.1). Only one member is added, promoted,
-demoted or removed at a time: then any majority of the old configuration and any majority of the new
-one share a member. *Learners* receive the log and have no vote (4.2.1); every quorum counts voters
-only.
+latest configuration in its log, committed or not (Ongaro's Raft dissertation, 4.1). Only one member
+is added, promoted, demoted or removed at a time: then any majority of the old configuration and any
+majority of the new configuration share a member. *Learners* receive the log and have no vote
+(4.2.1); every quorum counts voters only.
 
-**Ids are never reused.** ``next_member_id``, which is part of the configuration, only grows. So an
-id below it that is not a member's belongs to a removed member, and no list of removed members is
-needed.
+**Ids are never reused.** ``next_member_id``, which is part of the configuration, only grows. So if
+an id is below it and is not in the configuration, it belongs to a removed member, and no list of
+removed members is needed.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ import msgpack
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.raft.entry import MemberID
 
-CONFIGURATION_FORMAT = 1  # first element of the encoded form; others are refused
+CONFIGURATION_FORMAT = 1  # first element of the encoded form; other formats are rejected
 FORCED_ID_STEP = 2**32
 """How far ``next_member_id`` advances when a new cluster is forced: past any id that the old
-cluster may have given without this member's knowledge."""
+cluster may have assigned without this member's knowledge."""
 CONTEXT_BYTES_MAX = 4096
 """The largest context of a member (an address and a node id): each configuration entry has a
 copy."""
@@ -48,7 +48,7 @@ class Configuration:
     members: tuple[Member, ...] = ()
     """In order of id."""
     next_member_id: MemberID = 1
-    """The id of the next new member, greater than every id ever given."""
+    """The id of the next new member, greater than every id ever assigned."""
     epoch: int = 0
     """See :class:`~pyswarm.raft.entry.HardState`."""
     voters: tuple[MemberID, ...] = attrs.field(init=False, repr=False, eq=False)
@@ -82,7 +82,7 @@ class Configuration:
         return None
 
     def __contains__(self, id: object) -> bool:
-        for member in self.members:  # noqa: SIM110 - asked at each commit
+        for member in self.members:  # noqa: SIM110 - called at each commit
             if member.id == id:
                 return True
         return False
@@ -92,7 +92,7 @@ class Configuration:
         return 0 < id < self.next_member_id and id not in self
 
     def has_quorum(self, ids: Iterable[MemberID]) -> bool:
-        """Return True if the voters among ``ids`` (distinct) are a majority."""
+        """Return True if ``ids`` includes a majority of the voters."""
         present = frozenset(ids)
         return len(present.intersection(self.voters)) >= self.quorum
 
@@ -130,8 +130,8 @@ class DemoteMember:
 
 @attrs.frozen
 class RemoveMember:
-    """The permanent removal of a member. Without ``force`` it is refused if the reachable ones
-    among the remaining voters would not be a majority of them."""
+    """The permanent removal of a member. Without ``force`` it is refused if no majority of the
+    remaining voters is reachable."""
 
     id: MemberID
     force: bool = False

@@ -1,9 +1,9 @@
 """Disaster recovery: a new cluster from one member's disk or backup, once the majority is lost.
 
 All entries of the log are kept. One disk does not show which of the last entries were committed,
-and losing an acknowledged entry would be worse than keeping an unacknowledged one. The new cluster
-has a new epoch, so it ignores messages from members of the old one, and its member ids begin far
-above any that the old one may have given.
+and losing an acknowledged entry would be worse than keeping an unacknowledged entry. The new
+cluster has a new epoch, so it ignores messages from members of the old cluster, and its member ids
+begin far above any id that the old cluster may have assigned.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ def force_new_cluster(
 ) -> ForcedCluster:
     """Make ``id`` the only member, under the freshly drawn ``epoch``.
 
-    ``context`` replaces the member's own. Raises ``FailedPrecondition`` if the disk is empty.
+    If ``context`` is given, it replaces the member's current context. Raises ``FailedPrecondition``
+    if the disk is empty.
     """
     assert epoch != hard_state.epoch, "a new cluster needs a new epoch"
     before = latest_configuration(snapshot, entries)

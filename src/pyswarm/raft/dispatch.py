@@ -2,7 +2,7 @@
 current role.
 
 :data:`HANDLERS` lists every role with every message. Before it calls a handler, :func:`step` checks
-the message's receiver, its sender's membership and its term (dissertation, 3.3).
+the message's receiver, its sender's membership and its term (Ongaro's Raft dissertation, 3.3).
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from pyswarm.raft.role import Role
 from pyswarm.raft.state import State
 
 Handler: TypeAlias = Callable[[State, Any], bool | None]
-"""A function that handles a message. It returns True if the message makes no Ready necessary."""
+"""A function that handles a message. It returns True if the message leaves no work for the driver,
+so that no Ready is needed."""
 
 
 def ignore(s: State, m: Message) -> None:
@@ -92,8 +93,8 @@ FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)
 
 
 def step(s: State, message: Message) -> bool | None:
-    """Handle a received message. Return True if no Ready is due because of it. No message of
-    another member makes this function raise."""
+    """Handle a received message. Return True if it leaves no work for the driver. This function
+    never raises because of a message from another member."""
     if message.epoch != s.epoch or message.to != s.id or message.from_ == s.id:
         s.dropped += 1
         return True
@@ -110,7 +111,7 @@ def step(s: State, message: Message) -> bool | None:
 def is_from_removed(s: State, message: Message) -> bool:
     """Return True if the sender is a removed member, and tell it so.
 
-    An id that was never given belongs to a new member, which this one does not know yet.
+    An id that was never assigned belongs to a new member, which this member does not know yet.
     ``TimeoutNow`` is accepted from a removed member: a leader sends it to its successor after
     committing its own removal.
     """
@@ -136,8 +137,8 @@ def step_down(s: State) -> None:
 
 
 def apply_term_rules(s: State, message: Message) -> bool:
-    """Apply the rules about terms (3.3). Return True if the role's handler is to handle the
-    message."""
+    """Apply the rules about terms (3.3). Return True if the message must be passed on to the role's
+    handler."""
     if message.term < s.term:
         if (handle := START_HANDLERS.get(type(message))) is not None:
             handle(s, message)

@@ -1,9 +1,9 @@
-"""Leader election: timeouts, pre-votes and votes (dissertation, 3.4, 3.6.1, 9.6).
+"""Leader election: timeouts, pre-votes and votes (Ongaro's Raft dissertation, 3.4, 3.6.1, 9.6).
 
-A member that no longer hears its leader first asks whether a majority would vote for it in the next
-term (PreVote). It raises its term only if so. A member that was partitioned therefore returns with
-its old term and disturbs nobody. A vote is sent only once it is on disk, and the candidate's own
-vote, too, counts only from then on.
+A member that no longer hears from its leader first asks whether a majority would vote for it in the
+next term (PreVote). It raises its term only if a majority agrees. A member that was partitioned
+therefore returns with its old term and disturbs nobody. A vote is sent only once it is on disk, and
+the candidate's own vote, too, counts only from then on.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ def can_campaign(s: State) -> bool:
     """Return True if this member may be elected.
 
     A member may be elected until it knows that its removal (or demotion) is committed: it may be
-    the only one with that entry, and then no other member could be elected (end of 4.2.2). It does
-    not count its own vote in such an election.
+    the only member with that entry, and then no other member could be elected (end of 4.2.2). It
+    does not count its own vote in such an election.
     """
-    fit = s.may_campaign and not s.removed and s.restore is None and s.now >= s.silent_until
-    return fit and s.log.may_be_voter(s.id)
+    is_eligible = s.may_campaign and not s.removed and s.restore is None and s.now >= s.silent_until
+    return is_eligible and s.log.may_be_voter(s.id)
 
 
 def on_timeout(s: State) -> None:
@@ -76,7 +76,8 @@ def request_votes(s: State, *, pre: bool = False, transfer: bool = False) -> Non
     """Send a vote request to all other voters.
 
     A pre-vote request goes to the learners as well, though their answers do not count: if this
-    member was removed while it was partitioned, they may be the only ones left to tell it.
+    member was removed while it was partitioned, the learners may be the only members left that can
+    tell it so.
     """
     term = s.term + 1 if pre else s.term
     send = s.send if pre else s.promise
@@ -111,12 +112,13 @@ def count_vote(s: State, voter: int, granted: bool) -> None:
 
 
 def on_vote_request(s: State, m: VoteRequest) -> None:
-    """Grant the vote if this member has not voted for another, and the candidate's log is at least
-    as up to date.
+    """Grant the vote if this member has not voted for another candidate, and the candidate's log is
+    at least as up to date.
 
     A pre-vote promises nothing: it may be granted to several candidates, and is sent at once.
-    (``dispatch`` has already dropped requests that arrive while a leader is heard.) A member that
-    has just started may have voted before, and its disk may have lost that vote: see ``starts``.
+    (``dispatch`` has already dropped requests that arrive while this member is in contact with a
+    leader.) A member that has just started may have voted before, and its disk may have lost that
+    vote: see ``starts``.
     """
     if s.now < s.silent_until:
         return
@@ -126,8 +128,8 @@ def on_vote_request(s: State, m: VoteRequest) -> None:
         s.send(VoteReply(m.from_, s.id, m.term if granted else s.term, s.epoch, granted, True))
         return
     assert m.term == s.term
-    free = s.vote == m.from_ or (s.vote is None and s.leader is None)
-    if free and up_to_date:
+    may_vote = s.vote == m.from_ or (s.vote is None and s.leader is None)
+    if may_vote and up_to_date:
         s.vote = m.from_
         s.restart_election_timer()
         s.promise(VoteReply(m.from_, s.id, s.term, s.epoch, True))

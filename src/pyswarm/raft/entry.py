@@ -1,9 +1,9 @@
-"""The persistent state of a member: log entries, and the values beside them (hard state).
+"""The persistent state of a member: its log entries, and its hard state (term, vote and epoch).
 
 An entry is identified by its index (1, 2, 3 ...) and the term of the leader that created it. If two
 logs have an entry with the same index and term, they are equal up to and including it: the Log
-Matching property (Ongaro, dissertation, 3.5). :class:`HardState` has the rest of what figure 3.1
-calls "persistent state on all servers".
+Matching property (Ongaro's Raft dissertation, 3.5). :class:`HardState` has the rest of what figure
+3.1 calls "persistent state on all servers".
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ new_entry: Callable[[type[Entry], tuple[int, int, EntryKind, bytes]], Entry] = t
 
 
 class Start(NamedTuple):
-    """One start of a member, as its peers remember it; see :mod:`pyswarm.raft.starts`."""
+    """One start of a member's process, as its peers remember it; see :mod:`pyswarm.raft.starts`."""
 
     member: MemberID
     number: int
@@ -73,7 +73,7 @@ class Starts:
 
 @attrs.frozen
 class HardState:
-    """The state that must be on disk before any message that depends on it leaves (figure 3.1)."""
+    """The state that must be on disk before any message that depends on it is sent (figure 3.1)."""
 
     term: int = 0
     """The latest term this member has seen."""

@@ -1,4 +1,5 @@
-"""The follower: how it handles entries, heartbeats and snapshots (dissertation, figure 3.1, 5.3).
+"""The follower: how it handles entries, heartbeats and snapshots (Ongaro's Raft dissertation,
+figure 3.1, 5.3).
 
 An acknowledgement promises that entries are on disk, so it is sent after the sync. Rejections and
 heartbeat replies are sent at once, so that a member with a slow disk does not look dead.
@@ -80,7 +81,7 @@ def after_log_change(s: State) -> None:
 
 
 def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
-    """Collect the chunks in order, and install the snapshot once the last one has arrived."""
+    """Collect the chunks in order, and install the snapshot once the last chunk has arrived."""
     on_leader_message(s, m)
     if m.index <= s.log.commit_index:
         s.receiver = None
@@ -90,13 +91,13 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
     if receiver is None or receiver.key != receiver_key(m):
         receiver = s.receiver = SnapshotReceiver(m)
     if m.chunk == len(receiver.chunks) and has_valid_checksum(m):
-        running = zlib.crc32(m.data, receiver.running)
-        if running != m.running:
+        running_checksum = zlib.crc32(m.data, receiver.running)
+        if running_checksum != m.running:
             s.receiver = None  # earlier chunks differ from those sent: start over
             s.send(SnapshotReply(m.from_, s.id, s.term, s.epoch, m.index, 0))
             return
         receiver.chunks.append(m.data)
-        receiver.running = running
+        receiver.running = running_checksum
         if len(receiver.chunks) == m.chunks:
             install(s, m, receiver)
             return

@@ -1,8 +1,9 @@
 """The leader: its first entry, the quorum check, commits, leadership transfer, stepping down.
 
 A new leader has all committed entries, but does not know which of its entries are committed: it may
-commit only entries of its own term by counting (3.6.2, figure 3.7). So it appends a no-op at once.
-Until that is committed, it starts no membership change and answers no read.
+commit an entry by counting replicas only if the entry is from its own term (Ongaro's Raft
+dissertation, 3.6.2 and figure 3.7). So it appends a no-op at once. Until that is committed, it
+starts no membership change and answers no read.
 """
 
 from __future__ import annotations
@@ -76,7 +77,8 @@ def tick_leader(s: State) -> None:
 
 
 def advance_commit(s: State) -> None:
-    """Commit what a majority of the voters has on disk, if it is of this term (3.6.2).
+    """Commit up to the last entry that a majority of the voters has on disk, if that entry is from
+    this term (3.6.2).
 
     The leader counts itself only for entries on its own disk, and not at all if it is not a voter
     (it manages its own removal, 4.2.2).
@@ -107,10 +109,11 @@ def after_membership_commit(s: State, before: Configuration) -> None:
 
 
 def resign_after_removal(s: State) -> None:
-    """Tell the others that this leader's removal or demotion is committed, then step down."""
+    """Tell the other members that this leader's removal or demotion is committed, then step
+    down."""
     for id, progress in s.progress.items():
-        known = min(progress.match, s.log.commit_index)
-        s.send(Heartbeat(id, s.id, s.term, s.epoch, known))
+        commit = min(progress.match, s.log.commit_index)
+        s.send(Heartbeat(id, s.id, s.term, s.epoch, commit))
     transferee = best_transferee(s)
     if transferee is not None and s.progress[transferee].match == s.log.last_index:
         s.send(TimeoutNow(transferee, s.id, s.term, s.epoch))
@@ -125,11 +128,11 @@ def notify_removed(s: State, id: MemberID) -> None:
     s.send(Removed(id, s.id, s.term, s.epoch, next_member_id))
 
 
-# -- handing over (3.10)
+# -- leadership transfer (3.10)
 
 
 def best_transferee(s: State) -> MemberID | None:
-    """Return the voter that could take over soonest: the reachable one with the longest log."""
+    """Return the voter that could take over soonest: the reachable voter with the longest log."""
     voters = [
         progress
         for id, progress in s.progress.items()

@@ -8,8 +8,11 @@
                                        stable_index: on this member's disk
 
 ``base_index <= applied_index <= commit_index <= last_index`` and ``stable_index <= handed_index <=
-last_index`` always hold. ``commit_index`` may be above ``stable_index``: a majority of the others
-suffices (dissertation, 10.2.1).
+last_index`` always hold. ``commit_index`` may be above ``stable_index``: a majority of the other
+members suffices (Ongaro's Raft dissertation, 10.2.1).
+
+``handed_index`` is the last entry that was handed to the driver to be written, and ``stable_index``
+is the last entry that the driver has reported as synced.
 
 No operation copies or scans the whole log: terms never decrease along a log, so a search by term is
 a bisection, and sizes are kept as running sums.
@@ -32,7 +35,7 @@ many, and heartbeats must be sent in between."""
 
 
 class Write:
-    """A Ready that is being written, with the facts that hold once it is on disk."""
+    """A Ready that is being written, with the facts that become true once it is on disk."""
 
     __slots__ = ("last_index", "number", "term_voted")
 
@@ -49,16 +52,16 @@ def surviving_entries(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Se
     """Return the entries on disk that are still valid beside ``snapshot``.
 
     All of them are valid if they contain the snapshot's last entry (same index and term) or follow
-    it directly. Otherwise none is: the snapshot came from a leader with a different log. The reader
-    of a disk uses the same rule.
+    it directly. Otherwise no entry is valid, because the snapshot came from a leader with a
+    different log. The reader of a disk uses the same rule.
     """
     if not entries or snapshot is None:
         return entries
     position = snapshot.index - entries[0].index
     if position == -1:
         return entries
-    holds = 0 <= position < len(entries) and entries[position].term == snapshot.term
-    return entries if holds else ()
+    has_last_entry = 0 <= position < len(entries) and entries[position].term == snapshot.term
+    return entries if has_last_entry else ()
 
 
 class RaftLog:
@@ -99,7 +102,7 @@ class RaftLog:
         constant."""
         self.writes: deque[Write] = deque()
         self.configurations: list[tuple[int, Configuration]] = []
-        """Each configuration with its index, in order; the last one is in effect."""
+        """Each configuration with its index, in order; the last configuration is in effect."""
         self.base_index: int = 0
         self.base_term: int = 0
         self.reset(snapshot)
@@ -134,7 +137,7 @@ class RaftLog:
         self.configurations[:] = [(index, configuration)]
         self.configuration = configuration
         """The configuration in effect: the latest in the log, committed or not."""
-        self.committed_at = 0  # position in ``configurations`` of the latest committed one
+        self.committed_at = 0  # the position of the latest committed item of ``configurations``
         self.committed_configuration = configuration
 
     # -- reading
@@ -153,7 +156,7 @@ class RaftLog:
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return True if a log that ends in (``last_index``, ``last_term``) is at least as up to
-        date as this one (3.6.1)."""
+        date as this log (3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def last_with_term(self, index: int, term: int) -> int:
@@ -303,7 +306,7 @@ class RaftLog:
     # -- the indexes
 
     def commit_to(self, index: int) -> bool:
-        """Raise ``commit_index`` to ``index``; True if it moved."""
+        """Raise ``commit_index`` to ``index``. Return True if it moved."""
         if index <= self.commit_index:
             return False
         assert index <= self.last_index, "cannot commit beyond the last entry"
@@ -359,11 +362,12 @@ class RaftLog:
         return self.configurations[position - 1][1]
 
     def may_be_voter(self, id: MemberID) -> bool:
-        """Return True if ``id`` votes in the latest committed configuration or in one after it."""
+        """Return True if ``id`` votes in the latest committed configuration or in any later
+        configuration."""
         return any(id in item[1].voters for item in self.configurations[self.committed_at :])
 
     def forget_configurations(self, index: int) -> None:
-        """Drop the configurations older than the one in effect at ``index``."""
+        """Drop the configurations that precede the configuration in effect at ``index``."""
         position = bisect_right(self.configurations, index, key=lambda item: item[0]) - 1
         if position > 0:
             del self.configurations[:position]

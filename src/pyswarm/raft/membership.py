@@ -1,4 +1,4 @@
-"""Membership changes, one member at a time (dissertation, chapter 4).
+"""Membership changes, one member at a time (Ongaro's Raft dissertation, chapter 4).
 
 A change is an entry with the whole new configuration, which takes effect on each member as soon as
 it is in that member's log. A change is refused
@@ -76,7 +76,7 @@ def check_quorum_without(s: State, change: RemoveMember | DemoteMember) -> None:
 
 def check_quorum_with_new_voter(s: State) -> None:
     """Raise an error if adding a voter would block all commits until it has started and caught up.
-    A cluster of one voter cannot avoid that, so it may add one."""
+    A cluster with a single voter cannot avoid that, so it may always add a voter."""
     voters = s.configuration.voters
     active = [id for id in active_members(s) if id in voters]
     if len(voters) > 1 and len(active) < (len(voters) + 1) // 2 + 1:
@@ -100,7 +100,7 @@ def check_caught_up(s: State, id: MemberID) -> None:
 
 
 def refresh_progress(s: State) -> None:
-    """Begin to replicate to new members, and stop replicating to removed ones."""
+    """Begin to replicate to new members, and stop replicating to removed members."""
     for id in [id for id in s.progress if id not in s.configuration]:
         del s.progress[id]
         if s.transferee == id:

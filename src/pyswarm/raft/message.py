@@ -1,9 +1,9 @@
 """The messages between members, one class for each.
 
-The names are the dissertation's. Requests and replies are separate messages, because no member
-blocks until an answer comes. All have the sender's term and the cluster's epoch: a message of
-another epoch is dropped. Messages may be lost, repeated, delayed and reordered, but their content
-must not change (the transport's checksums and encryption ensure that).
+The names and section numbers are from Ongaro's Raft dissertation. Requests and replies are separate
+messages, because no member blocks until an answer comes. All have the sender's term and the
+cluster's epoch: a message of another epoch is dropped. Messages may be lost, repeated, delayed and
+reordered, but their content must not change (the transport's checksums and encryption ensure that).
 """
 
 from __future__ import annotations
@@ -37,15 +37,16 @@ class VoteRequest(Message):
     last_term: int
     """Term of that entry. Index and term show how up to date the candidate's log is (3.6.1)."""
     pre: bool = False
-    """A pre-vote: ``term`` is the one that the candidate *would* enter; no member adopts it."""
+    """A pre-vote: ``term`` is the term that the candidate *would* enter; no member adopts it."""
     transfer: bool = False
-    """The leader asked for this election, so members vote though they still hear it (3.10)."""
+    """The leader asked for this election, so members vote although they still hear from it
+    (3.10)."""
 
 
 @frozen
 class VoteReply(Message):
-    """Answer to :class:`VoteRequest`. A granted pre-vote has the requested term, any other reply
-    the sender's own."""
+    """Answer to :class:`VoteRequest`. A granted pre-vote has the requested term, and any other
+    reply has the sender's current term."""
 
     granted: bool
     pre: bool = False
@@ -72,7 +73,7 @@ class AppendReply(Message):
     member's disk. If rejected: the ``prev_index`` at which the logs disagree."""
     rejected: bool = False
     hint_index: int = 0
-    """If rejected: the last index at which the logs may agree, namely the last one of this log
+    """If rejected: the last index at which the logs may agree, namely the last index of this log
     whose term is not above ``prev_term``. With it, the leader skips a whole conflicting term at
     once (3.5, end)."""
     hint_term: int = 0
@@ -117,8 +118,8 @@ class InstallSnapshot(Message):
     checksum: int
     """CRC-32 of ``data``."""
     running: int
-    """CRC-32 of all chunks up to and including this one; in the last chunk, that of the whole
-    snapshot."""
+    """The running checksum: the CRC-32 of all chunks up to and including this chunk. In the last
+    chunk, it covers the whole snapshot."""
 
 
 @frozen
@@ -162,7 +163,7 @@ class Started(Message):
     """The number of this start, from 1. 0: the sender has found that its disk is an older copy, and
     sends nothing else."""
     mark: int
-    """The random mark of this start."""
+    """The random nonce of this start."""
 
 
 @frozen
@@ -170,11 +171,11 @@ class StartReply(Message):
     """Answer to :class:`Started`."""
 
     mark: int
-    """The mark of the start that is answered."""
+    """The nonce (``mark``) of the start that is answered."""
     latest: bool
-    """True if no later start is known; the sender has stored this one on disk. False if there was a
-    later start, or another with the same number: then the started member does not run on its latest
-    disk."""
+    """True if no later start is known; the sender has stored this start on disk. False if there was
+    a later start, or another start with the same number: then the started member runs on an older
+    copy of its disk."""
 
 
 @frozen
@@ -184,4 +185,4 @@ class Removed(Message):
 
     next_member_id: MemberID
     """The sender's committed ``next_member_id``; it proves that the receiver's id was once
-    given."""
+    assigned."""

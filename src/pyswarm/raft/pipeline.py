@@ -1,9 +1,9 @@
 """The order of writes and messages: what a member may send before and after a sync.
 
-A driver sends the ``messages`` of each :class:`~pyswarm.raft.ready.Ready` at once, gives it to a
-:class:`Pipeline`, and reports the disk's answers to it. The pipeline returns Readys to write now,
-and Readys whose ``messages_after_sync`` (votes and acknowledgements) may be sent now, before
-``Replica.advance``.
+A driver sends the ``messages`` of each :class:`~pyswarm.raft.ready.Ready` at once and then passes
+the Ready to a :class:`Pipeline`. It also reports to the pipeline whether each write has succeeded.
+The pipeline returns the Readys to write now, and the Readys whose ``messages_after_sync`` (votes
+and acknowledgements) may be sent now. The driver then passes the latter to ``Replica.advance``.
 
 After a failed write, the disk accepts nothing else until it gets the same write again. Meanwhile no
 vote or acknowledgement is sent, and the member neither leads nor campaigns.
@@ -27,7 +27,7 @@ class Pipeline:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._given = 0
+        self._given = 0  # the number of the last Ready that was handed to the disk
         self.waiting: deque[Ready] = deque()
         """The Readys not on disk yet; the first of them has something to write."""
         self.is_refused: bool = False  # the last write failed
@@ -56,8 +56,8 @@ class Pipeline:
         return safe
 
     def refused(self, now: float, *, is_final: bool = False) -> None:
-        """Note a failed write: it and all later ones are not on disk. With ``is_final`` the disk
-        accepts no write before a restart."""
+        """Note a failed write: neither it nor any later write is on disk. With ``is_final`` the
+        disk accepts no write before a restart."""
         self.is_refused = True
         self._replica.may_campaign = False
         self._replica.step_down()
@@ -73,13 +73,14 @@ class Pipeline:
 
     def recovered(self) -> list[Ready]:
         """Return the Readys that were held back since a write failed, now that its retry has
-        succeeded. The others are being written already; writing them again after later ones would
-        undo the later ones."""
+        succeeded. The other Readys are being written already, and writing them again after later
+        Readys would undo those later writes."""
         self.is_refused, self.retry_at = False, None
         self._replica.may_campaign = True
         return self._give(self._given)
 
     def _give(self, after: int) -> list[Ready]:
+        """Return the waiting Readys with numbers above ``after`` that have something to write."""
         given = [queued for queued in self.waiting if queued.must_sync and queued.number > after]
         if given:
             self._given = given[-1].number

@@ -1,4 +1,6 @@
-"""A leader's view of one follower: its state, and what to send next (dissertation, 3.5, 10.2).
+"""A leader's view of one follower: its replication state, and what to send next.
+
+Section numbers refer to Ongaro's Raft dissertation; see 3.5 and 10.2 there.
 
 ======== ======================================================== ==============================
 state    what is sent                                             leaves it when
@@ -36,7 +38,7 @@ class Reachability(Enum):
     """Whether a leader can reach a member, judged by recent messages."""
 
     UNKNOWN = "unknown"
-    """The member is a learner, or the leader has not heard it yet."""
+    """The member is a learner, or the leader has not heard from it yet."""
     REACHABLE = "reachable"
     UNREACHABLE = "unreachable"
     """The member was silent for an election timeout."""
@@ -50,16 +52,17 @@ class SnapshotSender:
     def __init__(self, snapshot: Snapshot, window: int, now: int) -> None:
         self.snapshot: Snapshot = snapshot
         self.window: int = window
-        self.window_max: int = window
         """How many chunks may be unanswered: one after a loss, then one more with each answer."""
-        self.acked: int = 0  # chunks before this one have arrived
+        self.window_max: int = window
+        self.acked: int = 0  # the number of chunks that have arrived
         self.next: int = 0  # the chunk to send next
-        self.moved_tick: int = now  # when ``acked`` moved last
-        self.running: list[int] = []  # for each chunk sent: CRC-32 of all chunks up to it
+        self.moved_tick: int = now  # the tick at which ``acked`` last changed
+        self.running: list[int] = []
+        """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
 
     @property
     def count(self) -> int:
-        """The number of messages, at least one."""
+        """The number of chunks to send. An empty snapshot is sent as one empty chunk."""
         return max(1, len(self.snapshot.chunks))
 
     def chunk(self, number: int) -> tuple[bytes, int]:
@@ -104,7 +107,7 @@ class Progress:
         "match_at_heartbeat",
         "next",
         "paused",
-        "prompt_until",
+        "unbatched_until",
         "round",
         "round_start",
         "round_target",
@@ -124,16 +127,18 @@ class Progress:
         self.sender: SnapshotSender | None = None
         self.heard_tick: int = now  # when it last answered; initially the start of the term
         self.known: bool = False  # whether it has answered in this term
-        self.round: int = 0  # the highest round of heartbeats it answered
+        self.round: int = 0  # the highest heartbeat round that the follower has answered
         self.match_at_heartbeat: int = 0
-        """``match`` at the last heartbeat reply. If it is the same at the next one, a message was
+        """``match`` at the last heartbeat reply. If it is the same at the next reply, a message was
         lost."""
         self.commit_sent: int = 0  # the commit index it should know by now, if nothing was lost
-        self.round_target: int = next - 1
-        self.round_start: int = now
-        self.caught_up: bool = False  # see :meth:`note_catching_up`
-        self.batch_tick: int = -1  # the tick of the heartbeat before a learner's last batch
-        self.prompt_until: int = 0  # before this tick, nothing is held back for a batch
+        # A catch-up round is unrelated to heartbeat rounds; see :meth:`note_catching_up`.
+        self.round_target: int = next - 1  # the index at which the current catch-up round ends
+        self.round_start: int = now  # the tick at which that round began
+        self.caught_up: bool = False  # whether the last catch-up round was short enough
+        # With ``RaftConfig.batch_learners``, a learner gets entries once per heartbeat interval.
+        self.batch_tick: int = -1  # the first tick of the interval in which it last got entries
+        self.unbatched_until: int = 0  # before this tick, it gets entries without that delay
 
     def probe(self) -> None:
         """Search again for the point where the logs agree."""
@@ -166,8 +171,8 @@ class Progress:
         self.inflight.clear()
 
     def accepted(self, index: int) -> bool:
-        """Note that all entries up to ``index`` are on the follower's disk. Return True if that is
-        new."""
+        """Note that all entries up to ``index`` are on the follower's disk. Return True if
+        ``match`` has advanced."""
         inflight = self.inflight
         while inflight and inflight[0] <= index:
             inflight.popleft()
@@ -197,10 +202,10 @@ class Progress:
         return True
 
     def note_catching_up(self, last_index: int, now: int, timeout: int) -> None:
-        """Measure the last round of catching up (4.2.1).
+        """Finish the current catch-up round if the follower has reached its target (4.2.1).
 
         In each round the follower receives what the log held at the round's beginning. If a round
-        takes less than an election timeout, the next one will too, and the member may vote: it
+        takes less than an election timeout, the next round will too, and the member may vote: it
         would delay commits no longer than an election does.
         """
         if self.match < self.round_target:

@@ -1,11 +1,12 @@
-"""Linearizable reads, and the rounds of heartbeats that they need (dissertation, 6.4).
+"""Linearizable reads, and the rounds of heartbeats that they need (Ongaro's Raft dissertation,
+6.4).
 
 The leader notes its commit index as the *read index*, then proves that it still leads: a majority
 must answer a round of heartbeats. The member that was asked answers the read once it has applied
 that index. A follower gets the read index from the leader, so any member can serve reads. With
 ``lease_reads`` a recent round is proof enough (6.4.1).
 
-Many reads share a round: reads that arrive during a round wait for the next one.
+Many reads share a round: reads that arrive during a round wait for the next round.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from pyswarm.raft.role import LEADER
 from pyswarm.raft.state import PendingRead, State
 
 ROUNDS_OPEN_MAX = 256
-"""The maximum number of rounds whose sending time is remembered; older ones are too old for any
+"""The maximum number of rounds whose sending time is remembered; earlier rounds are too old for any
 lease."""
 
 
@@ -66,7 +67,8 @@ def register_waiting_reads(s: State) -> None:
 
 
 def prove_reads(s: State) -> bool:
-    """Answer the reads whose round is confirmed. Return True if the others need a new round now."""
+    """Answer the reads whose round is confirmed. Return True if the remaining reads need a new
+    round now."""
     if not s.unproved_reads:
         return False
     proved = [r for r in s.unproved_reads if 0 < r.round <= s.confirmed_round]
@@ -87,8 +89,8 @@ def resolve(s: State, read: PendingRead) -> None:
 
 
 def on_read_request(s: State, m: ReadRequest) -> None:
-    """Begin a read for a follower, even if the request is a repeated one. Over the limit, drop
-    it."""
+    """Begin a read for a follower, even if the request is a duplicate. The request is dropped if
+    too many reads are waiting."""
     if s.role is LEADER and len(s.unproved_reads) < s.config.max_pending_reads:
         s.expedite(m.from_)
         register(s, PendingRead(m.request, m.from_))
@@ -130,9 +132,9 @@ def start_round(s: State, *, for_reads: bool = False) -> None:
     for id, progress in s.progress.items():
         if for_reads and id in s.batched:
             continue
-        known = min(progress.match, commit)
-        s.send(Heartbeat(id, s.id, s.term, s.epoch, known, s.round))
-        progress.commit_sent = known
+        follower_commit = min(progress.match, commit)
+        s.send(Heartbeat(id, s.id, s.term, s.epoch, follower_commit, s.round))
+        progress.commit_sent = follower_commit
     confirm_rounds(s)
 
 
@@ -168,7 +170,8 @@ def confirm_rounds(s: State) -> None:
 def holds_lease(s: State) -> bool:
     """Return True if a majority has promised, recently enough, to elect no other leader (6.4.1).
 
-    In a leadership transfer, the leader itself asks them to elect another, so the lease ends.
+    In a leadership transfer, the leader itself asks the voters to elect another leader, so the
+    lease ends.
     """
     fresh = s.confirmed_tick >= 0 and s.now - s.confirmed_tick < s.config.lease_ticks
     return s.config.lease_reads and fresh and not s.is_lease_void

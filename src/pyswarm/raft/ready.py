@@ -3,9 +3,9 @@
 Raft's safety depends on this order:
 
 1. ``messages`` may be sent at once, before anything below is done (a leader sends its entries to
-   the followers while its own disk writes them: dissertation, 10.2.1).
+   the followers while its own disk writes them: Ongaro's Raft dissertation, 10.2.1).
 2. Write to disk, in this order: ``snapshot``, ``hard_state``, ``entries``. Entries overwrite: the
-   first one's index may be at or below the last index on disk; everything from there on is
+   first entry's index may be at or below the last index on disk; everything from there on is
    replaced. If the log on disk has the snapshot's last entry (same index and term), later entries
    stay; otherwise the snapshot replaces the whole log. Then sync.
 3. Send ``messages_after_sync`` once this Ready *and all before it* are on disk: votes and
@@ -34,10 +34,11 @@ class Ready:
     hard_state: HardState | None = None
     """The hard state to write; None if it did not change."""
     entries: tuple[Entry, ...] = ()
-    """Entries to write to the log on disk, in place of all entries from the first one's index
+    """Entries to write to the log on disk, in place of all entries from the first new entry's index
     on."""
     snapshot: Snapshot | None = None
-    """A snapshot to save: received from a leader, or the application's own from ``compact``."""
+    """A snapshot to save: either received from a leader, or passed to ``compact`` by the
+    application."""
     restore: Snapshot | None = None
     """The same snapshot, if it came from a leader: load it into the state machine before applying
     ``committed``."""
@@ -46,7 +47,8 @@ class Ready:
     messages_after_sync: tuple[Message, ...] = ()
     """Messages that may be sent once this Ready and all before it are on disk."""
     committed: tuple[Entry, ...] = ()
-    """Entries to apply, in order; they continue those of the Ready before (or ``restore``)."""
+    """Entries to apply, in order; they follow the entries of the previous Ready, or the snapshot in
+    ``restore``."""
     reads: tuple[tuple[object, int], ...] = ()
     """The ``(ctx, index)`` of each read that may be answered after applying ``committed``. The
     index is the commit index at which the read is linearizable."""

@@ -9,7 +9,7 @@ A file is a **header** of 256 bytes and **records** one after another::
 
 After the last record there are zeros (the file is preallocated) or nothing. A log is a sequence of
 such files, its *segments*. A segment begins with a STATE record that repeats the state from older
-segments (hard state, snapshot, end of the log), so that those can be deleted.
+segments (hard state, snapshot, end of the log), so that the older segments can be deleted.
 
 **Encryption.** With a data key, bodies are AES-GCM ciphertexts. Each file has a key of its own,
 derived with a random salt, and the nonce of a record is its offset in the file. A file is only
@@ -20,10 +20,10 @@ the tag.
 
 **Torn or damaged.** All waiting records are written as one *group* and synced once. The groups of a
 file are numbered, and the last record of each is flagged. A crash can tear only the group that was
-being written, which has not been acknowledged yet: the next group begins after the sync of the one
-before. The group of an invalid record is known from the record before it. If a valid record of a
-later group follows, the invalid one had been synced: it is damaged, not torn. A torn tail is cut
-off only in the last segment; in any other, it is damage.
+being written, which has not been acknowledged yet: the next group begins only after the previous
+group is synced. The group of an invalid record is known from the record before it. If a valid
+record of a later group follows, the invalid record had been synced: it is damaged, not torn. A torn
+tail is cut off only in the last segment; in any other segment, it is damage.
 
 **Truncation.** A file that is appended to gets its full size before its first record is valid, and
 its header states that size. A crash leaves the size as it is. Closing the file shortens it to its
@@ -47,19 +47,19 @@ from pyswarm.raft.configuration import decode_configuration, encode_configuratio
 from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot
 
-FORMAT = 1  # the format written; files of a higher one raise `NewerFormat`
+FORMAT = 1  # the format written; files in a later format raise `NewerFormat`
 HEADER_BYTES = 256
 RECORD_BODY_BYTES_MAX = 1024 * 1024
 """The maximum size in bytes of entries in one record (a larger entry has a record of its own): a
 record is decrypted and checked as a whole."""
 SEAL_TAG_BYTES = 16
-FRAME_BYTES = 64  # more than a record adds to its body
+FRAME_BYTES = 64  # an upper bound for the bytes that a record adds to its body
 IDENTITY_BYTES_MAX = 64  # cluster and member names in the header; a swarm's ids are 25 characters
 SALT_BYTES = 16
 KEY_CHECK_BYTES = 16
 TRAILER_BYTES = 32
-"""The zeros that end a closed file. No record begins with so many, so a file that was cut between
-two records does not look closed."""
+"""The zeros that end a closed file. No record begins with that many zeros, so a file that was cut
+between two records does not look closed."""
 
 _MARKER = 0x7253
 _MARKER_BYTES = b"Sr"  # the marker as bytes in the file
@@ -240,8 +240,8 @@ class RecordCodec:
         assert (seal is None) == (header.key_id == 0)
         self.header: FileHeader = header
         self.seal: Seal | None = seal
-        self.start: int = header.checksum_start
-        self.tail: int = _CRC.size if seal is None else SEAL_TAG_BYTES
+        self.start: int = header.checksum_start  # the initial value of each record header's CRC
+        self.tail: int = _CRC.size if seal is None else SEAL_TAG_BYTES  # the bytes after a body
 
     def encode_group(
         self, records: Sequence[tuple[int, bytes]], offset: int, group: int, *, last: bool = True
@@ -267,8 +267,8 @@ class RecordCodec:
         return b"".join(parts)
 
     def read_head(self, data: bytes, offset: int) -> tuple[int, ...] | None:
-        """Return the fields of the record header at ``offset``, or None if there is no valid
-        one."""
+        """Return the fields of the record header at ``offset``, or None if that header
+        is invalid."""
         if offset + _RECORD_BYTES > len(data):
             return None
         fields = _RECORD.unpack_from(data, offset)
@@ -278,7 +278,7 @@ class RecordCodec:
         return fields if _CRC.unpack_from(data, offset + _RECORD.size)[0] == check else None
 
     def read(self, data: bytes, offset: int) -> Record | None:
-        """Return the record at ``offset``, or None if there is no valid one."""
+        """Return the record at ``offset``, or None if no valid record is there."""
         fields = self.read_head(data, offset)
         if fields is None:
             return None
@@ -312,7 +312,7 @@ class RecordCodec:
         """
         records: list[Record] = []
         offset = end = HEADER_BYTES
-        group = whole = 0  # whole: how many records lie before ``end``
+        group = kept_count = 0  # the latter counts the records before ``end``
         complete = True
         while (record := self.read(data, offset)) is not None:
             expected = group + 1 if complete else group
@@ -322,12 +322,12 @@ class RecordCodec:
             group, complete = record.group, record.last
             offset = self.after(record)
             if complete:
-                end, whole = offset, len(records)
+                end, kept_count = offset, len(records)
         lost_group = group + 1 if complete else group
         blank = is_blank(data, offset)
         if not blank and self.has_later_group(data, offset, lost_group):
             raise damaged(name, offset, "a record has a wrong checksum, but later ones are valid")
-        del records[whole:]
+        del records[kept_count:]
         return Scan(records, end, "" if blank and complete else "an incomplete group of records")
 
     def check_length(self, data: bytes, scan: Scan, name: str) -> None:
@@ -374,8 +374,8 @@ class LogState(NamedTuple):
 
 
 class SnapshotMark(NamedTuple):
-    """The record that a snapshot was saved. With ``keeps_log`` the entries after it stay; otherwise
-    the log is empty."""
+    """The log record that states that a snapshot was saved. With ``keeps_log`` the entries after it
+    stay; otherwise the log is empty."""
 
     snapshot_index: int
     snapshot_term: int
@@ -393,8 +393,8 @@ def decode_hard_state(body: bytes) -> HardState:
 
 
 def _form_of(state: HardState) -> tuple[Any, ...]:
-    """Return the values to encode. Without counted starts, the form is that of versions that do not
-    count them."""
+    """Return the values to encode. If no start was counted, the restart counters are omitted, as in
+    versions that do not count starts."""
     plain = (state.term, state.vote, state.epoch)
     return (*plain, (state.starts.own, state.starts.known)) if state.starts != Starts() else plain
 
@@ -460,11 +460,11 @@ def snapshot_records(snapshot: Snapshot) -> Iterator[tuple[int, bytes]]:
     configuration = encode_configuration(snapshot.configuration)
     meta = (snapshot.index, snapshot.term, len(snapshot.chunks), configuration)
     yield RecordType.SNAPSHOT_META, msgpack.packb(meta)
-    running = 0
+    checksum = 0
     for chunk in snapshot.chunks:
-        running = crc32(chunk, running)
+        checksum = crc32(chunk, checksum)
         yield RecordType.SNAPSHOT_CHUNK, chunk
-    yield RecordType.SNAPSHOT_END, msgpack.packb((len(snapshot.chunks), running))
+    yield RecordType.SNAPSHOT_END, msgpack.packb((len(snapshot.chunks), checksum))
 
 
 def decode_snapshot(records: Iterable[Record], name: str) -> Snapshot:
@@ -477,11 +477,11 @@ def decode_snapshot(records: Iterable[Record], name: str) -> Snapshot:
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise damaged(name, HEADER_BYTES, "it is incomplete") from error
     chunks = tuple(record.body for record in middle)
-    running = 0
+    checksum = 0
     for chunk in chunks:
-        running = crc32(chunk, running)
+        checksum = crc32(chunk, checksum)
     types = [record.type for record in rows]
     expected = [RecordType.SNAPSHOT_META, *[RecordType.SNAPSHOT_CHUNK] * count]
-    if types != [*expected, RecordType.SNAPSHOT_END] or end != (count, running):
+    if types != [*expected, RecordType.SNAPSHOT_END] or end != (count, checksum):
         raise damaged(name, HEADER_BYTES, "it is incomplete")
     return Snapshot(index, term, decode_configuration(configuration), chunks)

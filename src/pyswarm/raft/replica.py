@@ -45,7 +45,7 @@ class Replica:
     """One member of the group. The module's docstring shows how to drive it.
 
     ``hard_state``, ``snapshot`` and ``entries`` are the contents of the disk; a member that starts
-    for the first time has none. A *founder* gets ``bootstrap``, the same configuration on all
+    for the first time omits them. A *founder* gets ``bootstrap``, the same configuration on all
     founders, which becomes entry 1. A member that *joins* gets only ``HardState(epoch=...)`` with
     the cluster's epoch, and learns the rest from the leader. Set ``counts_starts`` if the storage
     keeps the whole hard state: then peers detect a disk that was restored from an older copy (see
@@ -114,8 +114,8 @@ class Replica:
     @property
     def standing(self) -> tuple[object, ...]:
         """A value that changes with ``role``, ``term``, ``leader``, ``configuration``, ``removed``
-        and ``has_outdated_disk``. These seldom change: a driver compares it in place of reading
-        them all."""
+        and ``has_outdated_disk``. These seldom change, so a driver can compare this one value
+        instead of reading them all."""
         s = self._s
         return s.role, s.term, s.leader, s.log.configuration, s.removed, s.has_outdated_disk
 
@@ -199,8 +199,8 @@ class Replica:
         self._s.holds_commit_notices, self.is_idle = value, False
 
     def always_notify(self, id: MemberID | None) -> None:
-        """Exempt one member from ``holds_commit_notices``, in place of the one that was exempt
-        before."""
+        """Exempt one member from ``holds_commit_notices``, replacing the previously exempt
+        member."""
         if id != self._s.always_notified:
             self._s.always_notified, self.is_idle = id, False
 
@@ -278,8 +278,8 @@ class Replica:
         return due - 1 if due > 1 else 0
 
     def skip_ticks(self, count: int) -> None:
-        """Deliver ``count`` ticks at once, at most ``quiet_ticks()``. No Ready follows from
-        them."""
+        """Deliver ``count`` ticks at once, at most ``quiet_ticks()``. These ticks never cause a
+        Ready."""
         s = self._s
         s.now += count
         if s.role is LEADER:
@@ -294,7 +294,8 @@ class Replica:
         self._s.round_ticks.clear()
 
     def step(self, message: Message) -> None:
-        """Handle a received message. No message of another member makes this method raise."""
+        """Handle a received message. This method never raises because of a message from another
+        member."""
         if not dispatch.step(self._s, message):
             self.is_idle = False
 
@@ -332,8 +333,9 @@ class Replica:
         return membership.propose_membership(self._s, change)
 
     def transfer_leadership(self, to: MemberID | None = None) -> None:
-        """Transfer leadership to a voter (None: the one with the longest log), once it has caught
-        up. Meanwhile proposals are refused. After an election timeout, the transfer is cancelled.
+        """Transfer leadership to a voter (by default the voter with the longest log), once it has
+        caught up. Meanwhile proposals are refused. After an election timeout, the transfer is
+        cancelled.
 
         Raises ``Unavailable`` unless this member leads, ``NotFound``, ``FailedPrecondition``.
         """
@@ -360,7 +362,7 @@ class Replica:
         """Apply the log up to a :attr:`committed_position` of an earlier run, without waiting for a
         leader. A position that is not in the log is ignored."""
         s = self._s
-        # Logs that share an entry share all before it, so those are the committed ones.
+        # Logs that share an entry share all before it, so these entries are the committed entries.
         if epoch == s.epoch and s.role is not LEADER and s.log.term_at(index) == term:
             self.is_idle = False
             follow_commit(s, index)
@@ -405,7 +407,7 @@ class Replica:
     def compact(self, snapshot: Snapshot, keep_entries: int = SLOW_FOLLOWER_ENTRIES) -> bool:
         """Take over the application's own snapshot, and forget the log before it except for the
         last ``keep_entries``. The next Ready has the snapshot for the disk. Return False if there
-        is already one at this index or a later one."""
+        is already a snapshot at this index or later."""
         s = self._s
         if s.snapshot is not None and snapshot.index <= s.snapshot.index:
             return False
@@ -423,8 +425,8 @@ class Replica:
         return self._s.log.size_between(after, until)
 
     def _held_index(self, index: int) -> int:
-        """Return the index up to which no follower needs entries: one that is still receiving an
-        earlier snapshot needs those after it."""
+        """Return the index up to which no follower needs entries. A follower that is still
+        receiving an earlier snapshot needs the entries after that snapshot."""
         senders = [p.sender for p in self._s.progress.values() if p.sender is not None]
         held = min((sender.snapshot.index for sender in senders), default=index)
         return max(held, index - HELD_ENTRIES_MAX)

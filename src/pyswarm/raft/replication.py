@@ -1,4 +1,5 @@
-"""The leader's side of log replication and of snapshots (dissertation, 3.5, 5.3, 10.2).
+"""The leader's side of log replication and of snapshots (Ongaro's Raft dissertation, 3.5, 5.3,
+10.2).
 
 A proposal alone sends nothing. When a Ready is taken, :func:`pump` sends each follower the entries
 that it lacks. So all proposals since the last Ready share an append. Appends follow each other
@@ -33,7 +34,7 @@ def pump(s: State) -> None:
     batched, now = s.batched, s.now
     for p in s.progress.values():
         if p.state is REPLICATE:
-            if batched and p.id in batched and now >= p.prompt_until:
+            if batched and p.id in batched and now >= p.unbatched_until:
                 if p.commit_sent >= commit or p.batch_tick == now - s.heartbeat_elapsed:
                     continue
                 p.batch_tick = now - s.heartbeat_elapsed
@@ -42,12 +43,12 @@ def pump(s: State) -> None:
                     break
             if p.commit_sent >= commit or p.commit_sent >= p.match:
                 continue
-            known = p.match if p.match < commit else commit
+            commit_for_follower = p.match if p.match < commit else commit
             if s.holds_commit_notices and p.id != s.always_notified:
                 s.has_commit_notice = True
             else:
-                p.commit_sent = known
-                s.send(Heartbeat(p.id, s.id, s.term, s.epoch, known))
+                p.commit_sent = commit_for_follower
+                s.send(Heartbeat(p.id, s.id, s.term, s.epoch, commit_for_follower))
         elif p.state is ProgressState.SNAPSHOT:
             send_chunks(s, p)
         elif not p.paused:
@@ -80,7 +81,7 @@ def send_append(s: State, p: Progress, *, empty: bool = False) -> bool:
 
 
 def on_append_reply(s: State, m: AppendReply) -> bool:
-    """Handle a follower's answer to an append. Return True if no Ready is due because of it: the
+    """Handle a follower's answer to an append. Return True if it leaves no work for the driver: the
     follower has been sent everything, and nothing new is committed."""
     p, log = s.progress.get(m.from_), s.log
     if p is None or m.index > log.last_index:
@@ -109,7 +110,7 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
 
 
 def measure_round(s: State, p: Progress) -> None:
-    """Measure whether a follower that has not caught up yet keeps up."""
+    """Update the catch-up round of a follower that has not caught up yet."""
     p.note_catching_up(s.log.last_index, s.now, s.config.election_timeout_ticks)
 
 
@@ -155,7 +156,7 @@ def send_chunks(s: State, p: Progress) -> None:
     end = min(sender.count, sender.acked + sender.window)
     while sender.next < end:
         number = sender.next
-        data, running = sender.chunk(number)
+        data, running_checksum = sender.chunk(number)
         sender.next = number + 1
         s.send(
             InstallSnapshot(
@@ -170,7 +171,7 @@ def send_chunks(s: State, p: Progress) -> None:
                 sender.count,
                 data,
                 zlib.crc32(data),
-                running,
+                running_checksum,
             )
         )
 

@@ -1,4 +1,5 @@
-"""The four roles of a member, and the transitions between them (dissertation, figure 3.3 and 9.6).
+"""The four roles of a member, and the transitions between them (Ongaro's Raft dissertation, figure
+3.3 and 9.6).
 
 ::
 
@@ -8,7 +9,7 @@
            +----------------------------+--------------------------+---------------------+
              hears of a leader or of a higher term, is refused, loses contact with a majority
 
-A candidate or pre-candidate whose election stays undecided starts another one.
+A candidate or pre-candidate whose election stays undecided starts a new election.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Snapshots: the state machine's whole state at one index, in chunks.
 
-A snapshot replaces all entries up to ``index`` (dissertation, chapter 5). Its state is a tuple of
-byte chunks, each sent and written separately, so that heartbeats can be sent between them. There is
-no limit to the number of chunks.
+A snapshot replaces all entries up to ``index`` (Ongaro's Raft dissertation, chapter 5). Its state
+is a tuple of byte chunks, each sent and written separately, so that heartbeats can be sent between
+them. There is no limit to the number of chunks.
 
 An application encodes a large state in slices, so that it can do other work in between.
 :class:`SlicePacker` packs slices of any size into chunks, and :func:`unpack_slices` restores the

@@ -5,24 +5,24 @@ of them: its member might vote twice in a term, or drop an entry that was commit
 acknowledgement. The member itself cannot detect that. Its peers can, because they remember *how
 often* it has started:
 
-- Each start of a disk has a number, one above the last, and a random *mark*. The number is on disk
-  before the member tells any peer.
-- The member tells all others (:class:`~pyswarm.raft.message.Started`) until they have answered.
+- Each start from a disk has a number, one above the previous number, and a random nonce, its
+  *mark*. The number is on disk before the member tells any peer.
+- The member notifies all peers (:class:`~pyswarm.raft.message.Started`) until they have answered.
   They answer once they have stored the number on *their* disks, so they remember it after their own
   restarts.
-- A peer that knows a later start, or another one with the same number, answers that this is not the
-  latest. The member checks the mark in the answer, so answers to an earlier start, or to a delayed
-  message, have no effect.
-- Until all have answered, or the shortest election timeout is over, the member neither votes nor
-  campaigns: that gives the peers time to answer that this is not the latest start.
+- A peer that knows a later start, or another start with the same number, answers that this start is
+  not the latest. The member checks the mark in the answer, so answers to an earlier start, or to a
+  delayed message, have no effect.
+- Until all peers have answered, or the shortest election timeout is over, the member neither votes
+  nor campaigns: that gives the peers time to answer that this is not the latest start.
 
 A leader also knows which entries the member acknowledged in this term. The commit index in its
-heartbeats is never above them, so a log that ends before this index has lost entries, however old
-the copy is.
+heartbeats is never above these entries, so a log that ends before this index has lost entries,
+however old the copy is.
 
-A member with its latest disk is never refused. Its number is above all that it announced before,
-and its log has all entries that it acknowledged to the leader of this term, since no other leader
-has truncated it meanwhile.
+A member with its latest disk is never refused. Its number is above every number that it announced
+before, and its log has all entries that it acknowledged to the leader of this term, since no other
+leader has truncated it meanwhile.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def on_started(s: State, m: Started) -> None:
 
 
 def on_start_reply(s: State, m: StartReply) -> None:
-    """Handle a peer's answer: it remembers this start, or knows a later one."""
+    """Handle a peer's answer: it remembers this start, or knows a later start."""
     if m.mark != s.mark:
         return  # an answer to an earlier start of this member
     s.start_acked_by.add(m.from_)

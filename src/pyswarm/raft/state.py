@@ -1,4 +1,6 @@
-"""The whole state of one member, as figure 3.1 lists it, and its role changes.
+"""The whole state of one member, and its role changes.
+
+Section and figure numbers refer to Ongaro's Raft dissertation, whose figure 3.1 lists this state.
 
 The functions of the other modules work on this one mutable object: ``election`` (3.4, 9.6),
 ``leadership`` (3.6, 3.10), ``replication`` (3.5, 5), ``follower``, ``membership`` (4) and ``reads``
@@ -24,7 +26,8 @@ from pyswarm.raft.snapshot import Snapshot
 NEVER = 1 << 62
 """A tick that is never reached."""
 UNSAVED = HardState(term=-1)
-"""A hard state that differs from any real one, so that the next Ready writes the current one."""
+"""A hard state that differs from every real hard state. Assigning it to ``State.saved`` makes the
+next Ready write the current hard state."""
 
 
 class SnapshotReceiver:
@@ -90,8 +93,8 @@ class State:
         self.election_elapsed: int = 0
         self.election_timeout: int = 0
         self.promised_until: int = 0
-        """With leases, this member votes for nobody before this tick. It begins with such a
-        promise, because it may have made one before it restarted."""
+        """With leases, this member votes for nobody before this tick. A member starts with such a
+        promise, because it may have made a promise before it restarted."""
         self.renew_promise()
         self.may_campaign = True
         self.init_start_tracking()
@@ -100,7 +103,7 @@ class State:
         self.elections = 0
         """How often this member became a candidate."""
         self.dropped = 0
-        """Messages dropped for their epoch or address."""
+        """The number of messages that were dropped because of their epoch or address."""
 
         # Volatile state of candidates and leaders.
         self.votes: dict[MemberID, bool] = {}
@@ -124,15 +127,15 @@ class State:
         self.restart_election_timer()
 
     def init_start_tracking(self) -> None:
-        """Set the initial values for :mod:`~pyswarm.raft.starts`, which are also those of a member
-        that does not count its starts."""
+        """Set the initial values for :mod:`~pyswarm.raft.starts`, which also apply to a member that
+        does not count its starts."""
         self.mark = 0
-        """The random mark of this start; 0: it is not announced."""
+        """The random nonce of this start, or 0 if the start is not announced."""
         self.is_counted: bool = False
         self.start_acked_by: set[MemberID] = set()
         """The members that have answered the announcement of this start."""
         self.announce_at: int = NEVER
-        """The tick at which this start is announced again to the others."""
+        """The tick at which this start is announced again to the peers."""
         self.announce_every = 1
         self.silent_until: int = 0
         """Before this tick, this member does not vote, not even for itself."""
@@ -146,7 +149,7 @@ class State:
         self.unproved_reads: list[PendingRead] = []
         self.forwarded_reads: dict[int, Any] = {}
         self.next_request: int = self.rng.getrandbits(48)
-        """The number of the next forwarded read. The first one is random, so that no answer from
+        """The number of the next forwarded read. The first number is random, so that no answer from
         before a restart matches a new request."""
         self.proved_reads: list[tuple[Any, int]] = []
         self.aborted_reads: list[Any] = []
@@ -176,7 +179,7 @@ class State:
     def expedite(self, id: MemberID) -> None:
         """Stop batching for a learner until two heartbeats have passed."""
         if id in self.batched and (p := self.progress.get(id)) is not None:
-            p.prompt_until = self.now + 2 * self.config.heartbeat_ticks
+            p.unbatched_until = self.now + 2 * self.config.heartbeat_ticks
 
     def has_leader_contact(self) -> bool:
         """Return True if a message from a leader arrived within the shortest election timeout.
@@ -196,14 +199,14 @@ class State:
         self.messages.append(message)
 
     def promise(self, message: Message) -> None:
-        """Send ``message`` once everything up to now is on disk."""
+        """Send ``message``, such as a vote or an acknowledgement, once all state is on disk."""
         self.after_sync.append(message)
 
     # -- changes
 
     def renew_promise(self) -> None:
-        """With leases, promise the leader that was just heard to elect no other for the shortest
-        election timeout."""
+        """With leases, promise the leader whose message just arrived not to elect another leader
+        for the shortest election timeout."""
         if self.config.lease_reads:
             self.promised_until = self.now + self.config.election_timeout_ticks
 
@@ -245,8 +248,8 @@ class State:
             self.count_start()
 
     def count_start(self) -> None:
-        """Give this start its number. A joining member gets one only with its first term: until the
-        leader contacts it, its disk is empty."""
+        """Give this start its number. A joining member gets a number only with its first term:
+        until the leader contacts it, its disk is empty."""
         self.is_counted = True
         self.set_starts(Starts(self.starts.own + 1, self.starts.known))
         self.announce_at = self.now

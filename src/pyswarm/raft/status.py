@@ -30,11 +30,11 @@ class FollowerStatus:
     paused: bool
     """True while the leader waits for the answer to a probe."""
     heard_ticks_ago: int | None
-    """None if the member was not heard in this term."""
+    """None if the member has not answered in this term."""
     reachability: Reachability
-    """Learners, and members not heard yet, are ``unknown``."""
+    """Learners, and members that have not answered yet, are ``unknown``."""
     caught_up: bool
-    """True if the member may be promoted, if it is a learner."""
+    """For a learner, whether it has caught up and may be promoted."""
 
 
 @attrs.frozen
@@ -48,7 +48,7 @@ class Status:
     role: Role
     leader: MemberID | None
     first_index: int
-    """The index of the first entry in memory; the snapshot covers those before it."""
+    """The index of the first entry in memory; the snapshot covers all earlier entries."""
     last_index: int
     stable_index: int
     """The index of the last entry on this member's disk."""

@@ -1,4 +1,8 @@
-"""The contents of a disk under the rules of :mod:`~pyswarm.raft.ready`, for simulated disks."""
+"""An in-memory model of a member's disk, used by simulated disks.
+
+It applies writes as :mod:`~pyswarm.raft.ready` requires of real storage: new entries overwrite the
+log from their first index on, and a snapshot replaces the entries that it covers.
+"""
 
 from __future__ import annotations
 
@@ -25,21 +29,22 @@ class StoredLog:
     def write(
         self, snapshot: Snapshot | None, hard_state: HardState | None, entries: Sequence[Entry]
     ) -> None:
-        """Store the snapshot, hard state and entries of one Ready."""
+        """Store the snapshot, hard state and entries of one :class:`~pyswarm.raft.Ready` batch."""
         base = self._base
         if snapshot is not None:
-            if (behind := snapshot.index - base) > 0:
+            if (covered := snapshot.index - base) > 0:
+                # Later entries survive only if the log contains the snapshot's last entry.
                 log = self.entries
-                holds = behind <= len(log) and log[behind - 1].term == snapshot.term
-                self.entries = log[behind:] if holds else []
+                has_last_entry = covered <= len(log) and log[covered - 1].term == snapshot.term
+                self.entries = log[covered:] if has_last_entry else []
             self.snapshot, base = snapshot, snapshot.index
         if hard_state is not None:
             self.hard_state = hard_state
         entries = [entry for entry in entries if entry.index > base]
         if entries:
-            behind = entries[0].index - base - 1
-            assert behind <= len(self.entries), "entries are missing"
-            self.entries[behind:] = entries
+            position = entries[0].index - base - 1
+            assert position <= len(self.entries), "entries are missing"
+            self.entries[position:] = entries
 
     @property
     def _base(self) -> int:
@@ -47,5 +52,5 @@ class StoredLog:
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry, or of the snapshot if there is none after it."""
+        """The index of the last entry, or of the snapshot if no entry follows it."""
         return self._base + len(self.entries)

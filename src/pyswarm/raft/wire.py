@@ -1,8 +1,8 @@
 """The encoding of messages: one msgpack array each, with a version, checked when decoded.
 
 ``[version, code, to, from, term, epoch, ...fields in the order of the class]``. Entries are arrays
-``[index, term, kind, data]``, a configuration is its own encoded form. Malformed messages raise
-``InvalidArgument`` before they reach a replica.
+``[index, term, kind, data]``, and a configuration is embedded as the bytes of
+``encode_configuration``. Malformed messages raise ``InvalidArgument`` before they reach a replica.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ CODES: dict[int, type[Message]] = {
     12: Removed,
     13: StartReply,
 }
-"""The code of each message. A code is never reused for another one."""
+"""The code of each message. A code is never reused for another message."""
 _CODE_OF = {cls: code for code, cls in CODES.items()} | {Started: 1}
 _FIELDS: dict[type[Message], tuple[attrs.Attribute[Any], ...]] = {
     cls: attrs.fields(cls) for cls in (*CODES.values(), Started)
@@ -94,7 +94,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Decode a message. Raises ``InvalidArgument`` if ``data`` is not one."""
+    """Decode a message. Raises ``InvalidArgument`` if ``data`` is not a valid message."""
     if len(data) > MESSAGE_BYTES_MAX:
         raise InvalidArgument(f"raft: a message of {len(data)} bytes is over {MESSAGE_BYTES_MAX}")
     try:
@@ -105,8 +105,8 @@ def decode(data: bytes) -> Message:
 
 
 def from_form(form: Any) -> Message:
-    """Return the message with this :func:`to_form`, unpacked with ``use_list=False``. Raises
-    ``InvalidArgument`` if there is none."""
+    """Rebuild a message from the result of :func:`to_form`, which msgpack has unpacked with
+    ``use_list=False``. Raises ``InvalidArgument`` if it is malformed."""
     if type(form) is not tuple or len(form) < 2:
         raise InvalidArgument("raft: a message is malformed")
     if form[0] != WIRE_VERSION:
@@ -114,19 +114,19 @@ def from_form(form: Any) -> Message:
     cls: Any = CODES.get(form[1]) if type(form[1]) is int else None
     if cls is None:
         raise InvalidArgument("raft: a message of an unknown type")
-    shape = _SHAPES[cls]
+    schema = _SCHEMAS[cls]
     fields = form[2:]
-    if tuple(map(type, fields)) != shape.types:
+    if tuple(map(type, fields)) != schema.types:
         raise InvalidArgument(f"raft: {cls.__name__} has unexpected fields")
-    if min(shape.numbers(fields)) < 0:  # msgpack has no integers above 2**64 - 1
+    if min(schema.numbers(fields)) < 0:  # msgpack has no integers above 2**64 - 1
         raise InvalidArgument(f"raft: {cls.__name__} has a negative number")
-    if shape.inner is not None:
-        position, read = shape.inner
+    if schema.inner is not None:
+        position, read = schema.inner
         fields = (*fields[:position], read(fields[position]), *fields[position + 1 :])
     elif cls is VoteRequest and fields[-2:] == _STARTED:
         return Started(*fields[:-2])
     message: Message = cls(*fields)
-    if shape.inner is not None:
+    if schema.inner is not None:
         check_consistent(message)
     return message
 
@@ -200,7 +200,7 @@ class MessageSchema:
         ]
         assert len(inner) <= 1
         self.inner: tuple[int, Callable[[Any], Any]] | None = inner[0] if inner else None
-        """The position and decoder of the field that needs one, or None."""
+        """The position and decoder of the field that needs decoding, or None."""
 
 
-_SHAPES = {cls: MessageSchema([field.type for field in fields]) for cls, fields in _FIELDS.items()}
+_SCHEMAS = {cls: MessageSchema([field.type for field in fields]) for cls, fields in _FIELDS.items()}
