@@ -1,4 +1,5 @@
-"""Reads a service's ``deploy``: number of tasks, placement, resources, updates and restarts."""
+"""Reads a service's ``deploy`` section: the number of tasks, placement, resources, updates and
+restarts."""
 
 from __future__ import annotations
 
@@ -42,7 +43,7 @@ def _generic(entry: Entry) -> tuple[GenericResource, ...]:
 
 
 def memory(entry: Entry) -> int:
-    """Return bytes of memory."""
+    """Read an amount of memory, in bytes."""
     return size(entry)
 
 
@@ -114,14 +115,16 @@ def update_config(raw: Mapping[str, Any] | None) -> UpdateConfig | None:
 def restart_policy(
     raw: Mapping[str, Any] | None, old: RestartPolicy | str | None
 ) -> RestartPolicy | None:
-    """Return the restart policy; ``old`` is what the service's own ``restart`` says."""
+    """Return the restart policy; ``raw`` is ``deploy.restart_policy``, and ``old`` is the value of
+    the service's ``restart`` key, which is the fallback."""
     if raw is not None:
         return RestartPolicy(**raw)
     return old if isinstance(old, RestartPolicy) else None
 
 
 def options(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keywords of ``service_spec`` for all but labels and restarts."""
+    """Return the keywords of ``service_spec`` for everything in ``deploy`` except the labels and
+    the restart policy."""
     resources, placement = raw.get("resources", {}), raw.get("placement", {})
     limits, reserved = resources.get("limits", {}), resources.get("reservations", {})
     keywords = {

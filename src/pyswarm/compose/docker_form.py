@@ -2,7 +2,7 @@
 
 The docker CLI rejects keys that its schema lacks, and allows ``x-`` keys only directly within a
 service, network, volume, secret or config. So a section with such a key is written twice: without
-the key for Docker, and whole under the prefix ``x-pyswarm-``, which pyswarm reads instead.
+the key for Docker, and in full under the prefix ``x-pyswarm-``, which pyswarm reads instead.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ NOT_IN_SCHEMA: Mapping[str, tuple[str, ...]] = {
 def docker_form(
     data: Mapping[str, Any], stack: str, *, with_files: bool
 ) -> tuple[dict[str, Any], dict[str, bytes], list[str]]:
-    """Return the rewritten file, the files of its text configs, and what Docker cannot deploy."""
+    """Return the rewritten file, the contents of its text configs by path, and notes on the parts
+    that Docker cannot deploy."""
     written: dict[str, Any] = {"version": VERSION, **data}
     files: dict[str, bytes] = {}
     notes: list[str] = []
@@ -70,7 +71,8 @@ def docker_form(
 def _definition(
     definition: Mapping[str, Any], rejected: tuple[str, ...], dropped: list[str]
 ) -> dict[str, Any]:
-    """Return one service or network, and add the paths that Docker does not get to ``dropped``."""
+    """Return the definition of one service or network in Docker's form. The paths of the keys that
+    are hidden from Docker are appended to ``dropped``."""
     for_docker: dict[str, Any] = _without(definition, "", rejected, dropped)
     whole_sections = {
         OWN_PREFIX + key.removeprefix(OWN_PREFIX): value
@@ -84,11 +86,11 @@ def _without(value: Any, path: str, rejected: tuple[str, ...], dropped: list[str
     if isinstance(value, list):
         return [_without(item, path, rejected, dropped) for item in value]
     if not isinstance(value, Mapping) or path.endswith(("labels.", "environment.", "options.")):
-        return value  # the keys of these mappings are the user's
+        return value  # users choose the keys of these mappings
     remaining = {}
     for key, content in value.items():
         below = path + key.removeprefix(OWN_PREFIX)
-        if key.startswith(OWN_PREFIX) or any(fnmatchcase(below, prefix) for prefix in rejected):
+        if key.startswith(OWN_PREFIX) or any(fnmatchcase(below, pattern) for pattern in rejected):
             dropped.append(below)
         else:
             remaining[key] = _without(content, f"{below}.", rejected, dropped)

@@ -35,10 +35,12 @@ _escaped = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$
 
 
 def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables of a file's ``NAME=VALUE`` lines; a name alone has its value in ``env``.
+    """Return the variables of a file's ``NAME=VALUE`` lines. A line with only a name takes its
+    value from ``env``.
 
-    Values may be in quotes. ``$OTHER`` is replaced by ``env`` or a line above, except in single
-    quotes. Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
+    Values may be in quotes. ``$OTHER`` is replaced by that variable's value from ``env`` or from an
+    earlier line, except in single quotes. Raises :class:`~pyswarm.errors.InvalidArgument` with file
+    and line.
     """
     return parse_dotenv(data, file, env, "stack")
 
@@ -50,8 +52,9 @@ def parse_dotenv(
     dialect: Dialect,
     earlier: Mapping[str, str] = MappingProxyType({}),
 ) -> dict[str, str]:
-    """Do what :func:`read_dotenv` does, by the rules of ``dialect``. Values can also refer to the
-    variables of ``earlier`` files, unless ``env`` or this file sets them."""
+    """Like :func:`read_dotenv`, but with the rules of ``dialect``. Values can also refer to the
+    variables in ``earlier``, which come from earlier files, unless ``env`` or this file sets
+    them."""
     text = decode_lines(data, file)
     found: dict[str, str] = {}
     variables = Variables(ChainMap(dict(env), found, dict(earlier)), dialect)
@@ -72,7 +75,7 @@ def parse_dotenv(
         elif entry["name"] and entry["name"] in env:
             found[entry["name"]] = env[entry["name"]]
         elif entry["name"] and text[position - 1 : position] in ("'", '"'):
-            hint = "put the whole value in quotes"  # Compose drops the rest without a word
+            hint = "put the whole value in quotes"  # Compose silently drops the rest
             raise Place(None, file).refuse("text follows a closing quote", hint, line=number)
         number += text.count("\n", position, entry.end())
         position = entry.end()
@@ -80,13 +83,14 @@ def parse_dotenv(
 
 
 def decode_lines(data: str | bytes, file: str) -> str:
-    """Decode a file whose lines end with LF, CR LF or CR alone, and end them all with LF."""
+    """Decode a file whose lines end with LF, CR LF or CR alone, and convert all line endings to
+    LF."""
     text = decode(data, file)
     return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")
 
 
 def _value(entry: re.Match[str], variables: Variables, dialect: Dialect) -> str | None:
-    """Return the value after the ``=``; None without one."""
+    """Return the value after the ``=``; None if there is no ``=``."""
     single, double, plain = entry["single"], entry["double"], entry["plain"]
     if single is not None:
         return re.sub(r"\\(.)", lambda x: "'" if x[1] == "'" else x[0], single, flags=re.DOTALL)
@@ -100,7 +104,8 @@ def _value(entry: re.Match[str], variables: Variables, dialect: Dialect) -> str 
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    """Return what an escape in double quotes means. An unknown one keeps its backslash."""
+    """Return the meaning of an escape sequence in double quotes. An unknown sequence keeps its
+    backslash."""
     if not escape[1].startswith("0"):
         return _escaped.get(escape[1], escape[0])
     digits = escape[1][1:]

@@ -1,7 +1,9 @@
 """A value of a stack file, with variable substitution and error collection.
 
-An :class:`Entry` is a :class:`~pyswarm.document.Place` that continues after an error, so that all
-errors are reported at once. :class:`Diagnostics` collects the errors and warnings.
+An :class:`Entry` is a :class:`~pyswarm.document.Place` (a value with its file, line and path) that
+lets parsing continue after an error, so that all errors are reported at once. :class:`Diagnostics`
+collects the warnings and the errors in the files, which are called *mistakes*. The attributes and
+parameters named ``notes`` refer to a ``Diagnostics``.
 """
 
 from __future__ import annotations
@@ -23,38 +25,41 @@ from pyswarm.model.strings import printable_lines
 
 T = TypeVar("T")
 
-MISTAKES_MAX = 100  # reported at once; more usually have one cause
-COMPARED_MAX = 500  # names that a wrong one is compared with
-FILES_MAX = 2000  # files that ``include`` and ``extends`` read for one stack
-HINTED_KEYS_MAX = 12  # keys that a hint names
+MISTAKES_MAX = 100  # the most mistakes that are reported; more usually have one cause
+COMPARED_MAX = 500  # the most known names that are searched for a spelling suggestion
+FILES_MAX = 2000  # the most files that ``include`` and ``extends`` may read for one stack
+HINTED_KEYS_MAX = 12  # the most known keys that a hint lists
 OWN_PREFIX = "x-pyswarm-"
-"""A key with this prefix means the same as without it, and the docker CLI skips it."""
+"""pyswarm treats a key with this prefix like the key without the prefix, whereas the docker CLI
+skips it."""
 
 
 class Severity(IntEnum):
     """How much a warning matters. Warnings are listed in this order."""
 
     SERIOUS = 0
-    """The stack is less secure than the file says, or its tasks get other data."""
+    """The stack is less secure than the file says, or its tasks get different data than the file
+    says."""
     NORMAL = 1
     HARMLESS = 2
-    """An ignored key that changes nothing. All of these share one line."""
+    """An ignored key that changes nothing. All warnings of this severity are reported in one
+    line."""
 
 
 class Diagnostics:
-    """The mistakes and warnings of a stack's files, and the variables of their values."""
+    """The mistakes and warnings of a stack's files, and the variables that their values may use."""
 
     def __init__(self, env: Mapping[str, str], dialect: Dialect = "stack") -> None:
         self.dialect: Dialect = dialect
         self.variables: Variables = Variables(env, dialect)
-        self.mistakes: dict[tuple[Any, ...], InvalidArgument] = {}  # the first of each place
-        self.refusals: int = 0  # includes those that an anchor repeats
+        self.mistakes: dict[tuple[Any, ...], InvalidArgument] = {}  # the first error per location
+        self.refusals: int = 0  # the number of errors, including repeats through YAML anchors
         self._files = count(1)
         self._warnings: dict[tuple[Any, ...], tuple[Severity, InvalidArgument]] = {}
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings, one line each, starting with the serious ones."""
+        """The warnings, one line each, starting with the serious warnings."""
         lines, harmless = [], Counter[str]()
         for severity, error in sorted(self._warnings.values(), key=lambda warning: warning[0]):
             if severity is Severity.HARMLESS:
@@ -72,19 +77,19 @@ class Diagnostics:
         return self.variables.env
 
     def with_variables(self, variables: Variables) -> Diagnostics:
-        """Return notes that share these mistakes and warnings, but have other variables."""
+        """Return a copy that shares these mistakes and warnings, but uses ``variables``."""
         other = copy.copy(self)
         other.variables = variables
         return other
 
     def count_file(self, entry: Entry) -> None:
-        """Count a file that another one names: each level of ``include`` can double their
-        number."""
+        """Count a file that another file refers to, and raise an error above ``FILES_MAX``. The
+        limit is needed because each level of ``include`` can double the number of files."""
         if next(self._files) > FILES_MAX:
             raise entry.refuse(f"'include' and 'extends' name more than {FILES_MAX} files")
 
     def mistake(self, error: InvalidArgument) -> None:
-        """Collect an error that names its place."""
+        """Collect an error that already has its location (file, line and path)."""
         self.refusals += 1
         self.mistakes.setdefault(_place(error), error)
 
@@ -93,7 +98,8 @@ class Diagnostics:
         self._warnings.setdefault((*_place(error), problem), (severity, error))
 
     def check(self, files: Sequence[str]) -> None:
-        """Raise all mistakes as one :class:`~pyswarm.errors.InvalidArgument`, line by line."""
+        """Raise all mistakes as one :class:`~pyswarm.errors.InvalidArgument`, with one line for
+        each mistake."""
         if not self.mistakes:
             return
         order = {file: number for number, file in enumerate(files)}
@@ -110,13 +116,15 @@ class Diagnostics:
 
 
 def _place(error: InvalidArgument) -> tuple[Any, ...]:
-    """Return file, line and last key, so that a value under an anchor is reported once."""
+    """Return the file, line and last key of an error. Errors are deduplicated by this key, so that
+    a value under a YAML anchor is reported only once."""
     details = error.details
     return details["file"], details.get("line"), details["at"].rpartition(".")[2]
 
 
 class Entry(Place):
-    """A value with its file, line and path, and the notes of its stack."""
+    """A value with its file, line and path, and the :class:`Diagnostics` of its stack
+    (``notes``)."""
 
     __slots__ = ("notes",)
 
@@ -147,11 +155,11 @@ class Entry(Place):
         return Entry(value, self.file, path, self.notes)
 
     def at(self, key: str) -> Entry:
-        """Return the value under a key of the mapping here."""
+        """Return the value under a key of this entry's mapping."""
         return self._child(f".{key}", self.value[key])
 
     def warn(self, problem: str, instead: str = "", severity: Severity = Severity.NORMAL) -> None:
-        """Warn about the value here; ``instead`` says what to do."""
+        """Warn about this entry's value; ``instead`` says what to do."""
         self.notes.warn(self.refuse(problem, instead), problem, severity)
 
     def attempt(self, read: Callable[[Entry], T], default: T | None = None) -> T | None:
@@ -164,19 +172,22 @@ class Entry(Place):
 
     @contextmanager
     def collecting_errors(self) -> Iterator[None]:
-        """Collect mistakes made within the block; those without a place get this one."""
+        """Collect an error that is raised within the block. An error without a location gets this
+        entry's location."""
         try:
             yield
         except InvalidArgument as error:
             self.note(error)
 
     def note(self, error: InvalidArgument) -> None:
-        """Collect an error; one without a place gets this one."""
+        """Collect an error. An error without a location gets this entry's location."""
         has_place = "file" in error.details and "at" in error.details
         self.notes.mistake(error if has_place else self.refuse(error.message, error.hint))
 
     def fields(self, readers: Mapping[str, Callable[[Any], Any]]) -> dict[str, Any]:
-        """Return the mapping's values by key, without users' own keys, which begin with ``x-``."""
+        """Parse each value of this mapping with the reader for its key, and return the results by
+        key. Unknown keys are collected as mistakes, except for users' extension keys, which begin
+        with ``x-``."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
         values = {}
@@ -195,7 +206,8 @@ class Entry(Place):
         return values
 
     def nearest(self, name: str, known: Iterable[str]) -> str:
-        """Return the nearest name, or "". The search is slow, so only the first mistakes get it."""
+        """Return the known name that is most similar to ``name``, or "". The search is slow, so it
+        is only done for the first ``MISTAKES_MAX`` mistakes."""
         if self.notes.refusals >= MISTAKES_MAX:
             return ""
         near = get_close_matches(name.lower(), islice(known, COMPARED_MAX), n=1)
@@ -213,13 +225,13 @@ class Entry(Place):
         self.notes.mistake(location.refuse(problem, hint))
 
     def entries(self) -> list[Entry]:
-        """Return the elements of the list here."""
+        """Return the elements of this entry's list."""
         if self.value.__class__ is not SequenceNode:
             raise self.wrong("a list")
         return [self._child(f"[{index}]", value) for index, value in enumerate(self.value)]
 
     def named(self) -> dict[str, Entry]:
-        """Return the values of the mapping here, by names that users chose."""
+        """Return the values of this entry's mapping, whose keys are names that the user chose."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
         return {str(key): self._child(f".{key}", value) for key, value in self.value.items()}

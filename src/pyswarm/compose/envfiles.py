@@ -1,8 +1,8 @@
 """Reads the variables of tasks from a service's ``environment`` and ``env_file``.
 
-A variable without a value gets the shell's value. In the ``stack`` dialect an empty one does too,
-and quotes and comments in a file are part of the value, as with the docker CLI. Wherever that gives
-another result than ``docker compose``, there is a warning.
+A variable without a value takes its value from the shell's environment. In the ``stack`` dialect,
+so does a variable with an empty value, and quotes and comments in a file are part of the value, as
+with the docker CLI. There is a warning wherever the result differs from that of ``docker compose``.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ def environment(entry: Entry) -> dict[str, str | None]:
 
 
 def _value_or_inherited(key: str, value: str | None, value_entry: Entry) -> str | None:
-    """Return the value, or the shell's value if it has none."""
+    """Return ``value``, or the variable's value in the shell's environment if ``value`` is missing
+    (or, in the ``stack`` dialect, empty)."""
     notes, warn = value_entry.notes, partial(value_entry.warn, severity=Severity.SERIOUS)
     if value is None:
         return notes.env[key] if notes.variables.is_set(key, warn) else None
@@ -75,10 +76,10 @@ def read_variables(
     service_values: Mapping[str, str | None],
     earlier: Mapping[str, str],
 ) -> dict[str, str]:
-    """Return the variables of an env file, without those that have no value anywhere.
+    """Return the variables of an env file, without the variables that have no value anywhere.
 
-    For Compose, its values can refer to the variables in ``service_values`` and those of
-    ``earlier`` files.
+    In the ``compose`` dialect, the file's values can refer to the variables in ``service_values``
+    and in ``earlier``, which come from earlier files.
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """

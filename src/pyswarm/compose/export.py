@@ -46,7 +46,8 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import EndpointMode, MountType
 
-FOLDER = "/export"  # where the file is read again: no path of a node is relative to it
+# The base directory for re-reading the exported file; no node path is relative to it.
+FOLDER = "/export"
 
 
 def export_stack(
@@ -60,10 +61,11 @@ def export_stack(
 ) -> ExportedStack:
     """Return the compose file from which ``load_stack(name, …)`` makes the same ``services``.
 
-    They may be those of the stack ``name``, or any others, which get its label and names. The other
-    arguments are the swarm's objects; the file has only those that a service uses. It has secrets
-    by name alone, since nobody can read them. ``contents`` has the payloads of configs, by their
-    names. Labels of ``nodes`` are under ``x-nodes``, which a deployment ignores.
+    ``services`` may belong to the stack ``name``, but need not; other services get the stack's
+    label and name prefix when the file is deployed. ``networks`` and ``configs`` are the swarm's
+    objects, of which the file contains only the ones that a service uses. Secrets appear by name
+    only, since their contents cannot be read. ``contents`` maps the names of configs to their
+    payloads. The labels of ``nodes`` are listed under ``x-nodes``, which a deployment ignores.
     """
     return _Export(name, networks, configs, contents).of(tuple(services), tuple(nodes))
 
@@ -179,7 +181,8 @@ class _Export:
             "deploy": _deploy(spec),
         }
         cleaned = _without_empty(raw)
-        if container.stop_grace_period is not None:  # 0 is not the default
+        # 0 is kept, because it differs from the default.
+        if container.stop_grace_period is not None:
             cleaned["stop_grace_period"] = container.stop_grace_period
         return cleaned
 
@@ -188,7 +191,7 @@ class _Export:
         name = self._key(target)
         if name not in self._raw["networks"]:
             spec = next(
-                (attachment for attachment in self._networks.values() if attachment.name == target),
+                (network for network in self._networks.values() if network.name == target),
                 None,
             )
             self._raw["networks"][name] = self._network_keys(name, target, spec)
@@ -313,10 +316,11 @@ class _Export:
             {"config": config, "file": account.file, "registry": account.registry}
         )
 
-    # -- reading it again
+    # -- checking the exported file
 
     def _compare(self, data: Mapping[str, Any], specs: Mapping[str, ServiceSpec]) -> None:
-        """Note where the specs that :func:`load_stack` makes of the file differ."""
+        """Load the exported file with :func:`load_stack`, and add a note for each difference from
+        the original specs."""
         text = json.dumps(data).encode()
         files = {posixpath.join(FOLDER, path): content for path, content in self._files.items()}
         files["stack.yml"] = text
@@ -366,7 +370,7 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
         container=container,
         networks=tuple(networks),
         resources=attrs.evolve(task.resources, limits=limits),
-        placement=attrs.evolve(task.placement, platforms=()),  # they come from a registry
+        placement=attrs.evolve(task.placement, platforms=()),  # platforms come from a registry
         force_update=0,
         given=(),
     )
@@ -382,7 +386,8 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
 
 
 def _by_name(references: Iterable[Any]) -> tuple[Any, ...]:
-    """Return references without ids, in the order of their files, with the file's name."""
+    """Return references to secrets or configs without their ids, each with its file name as its
+    target, sorted by target."""
     normalized = [
         attrs.evolve(
             with_id_and_name(reference, "", reference_parts(reference).name),
@@ -413,7 +418,8 @@ def _no_such_file(path: str) -> bytes:
 
 
 def _image(spec: ServiceSpec) -> str:
-    """Return the image as the stack's file had it, unless it has been changed since."""
+    """Return the image as it was written in the stack's file, unless the service's image has been
+    changed since."""
     assert spec.task.container is not None
     image = spec.task.container.image
     written = spec.labels.get(IMAGE, "")

@@ -1,4 +1,5 @@
-"""Reads the files of a stack by the tables of keys, and merges them key by key.
+"""Reads the files of a stack according to the tables of keys (see ``keys``), and merges them key by
+key.
 
 ``extends`` and ``include`` are resolved while a file is read, so each file that they name keeps its
 own folder for relative paths.
@@ -108,7 +109,7 @@ FILE: Keys = {
 
 
 REPLACING = ("!override", "!reset")
-"""Compose's tags for a value that is not merged into that of an earlier file."""
+"""Compose's tags for a value that is not merged with the value from an earlier file."""
 
 
 def clear_replaced(raw: dict[str, Any], node: MappingNode) -> None:
@@ -121,7 +122,8 @@ def clear_replaced(raw: dict[str, Any], node: MappingNode) -> None:
 
 
 class ProjectFiles:
-    """The merged values of one project's files, and the ``origins`` of services in them."""
+    """The merged values of one project's files, and, in ``origins``, the entries in which each
+    service is defined."""
 
     def __init__(
         self, base: BaseDirectories, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
@@ -169,7 +171,7 @@ class ProjectFiles:
         return cls(base, notes.with_variables(variables), read, within)
 
     def add(self, file: str, named_by: Entry | None = None) -> None:
-        """Read a file, and merge it into the others."""
+        """Read a file, and merge it into the values of the earlier files."""
         entry, raw = self._parse(file, named_by)
         if raw is None:
             return
@@ -187,7 +189,8 @@ class ProjectFiles:
         self.raw = merge_values(FILE, self.raw, raw)
 
     def _parse(self, file: str, named_by: Entry | None) -> tuple[Entry, dict[str, Any] | None]:
-        """Return the root of a file and its values, which are None after a mistake."""
+        """Return the root of a file and its parsed values. The values are None if the file cannot
+        be read or parsed."""
         top = Entry(None, file, "", self.notes)
         if named_by is not None:
             self.notes.count_file(named_by)
@@ -213,7 +216,7 @@ class ProjectFiles:
         return entry, entry.attempt(lambda at: at.fields(FILE))
 
     def content(self, path: str, entry: Entry) -> bytes:
-        """Return the content of the file ``path``, which ``entry`` names or stands for."""
+        """Return the content of the file ``path``, for which errors are reported at ``entry``."""
         try:
             data = self._read(path)
         except OSError as error:
@@ -244,7 +247,8 @@ class ProjectFiles:
     def _service(
         self, key: str, services: Mapping[str, Any], root: Entry, within: tuple[str, ...]
     ) -> tuple[dict[str, Any], tuple[Entry, ...]]:
-        """Return a service with its env files and what it ``extends``, and its places."""
+        """Return a service's values, merged with its env files and with the service that it
+        ``extends``, together with the entries in which it is defined."""
         service, origin = dict(services[key]), root.at("services").at(key)
         for files, values in (("env_file", "environment"), ("label_file", "labels")):
             if files in service:
@@ -275,7 +279,8 @@ class ProjectFiles:
         return merge_values(SERVICE_KEYS, inherited, service), (*origins, origin)
 
     def _include(self, include: Include, file: str) -> None:
-        """Add the objects of another project, whose paths and variables are its own."""
+        """Add the objects of another project, which has its own base directory and its own
+        variables."""
         paths = [self.base.path(path) for path in include.paths]
         folder = self.base.path(include.folder) if include.folder else posixpath.dirname(paths[0])
         base, within = (
@@ -315,7 +320,8 @@ def _extend_chain(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str
 def _resolve_relative(
     raw: Mapping[str, Any], base: BaseDirectories, env: Mapping[str, str] = FrozenDict()
 ) -> dict[str, Any]:
-    """Return an object of another file, without what depends on that file's folder and ``env``."""
+    """Return an object from another file, with its relative paths resolved against ``base`` and its
+    ``environment`` source resolved from ``env``."""
     resolved = dict(raw)
     if "file" in resolved:
         resolved["file"] = base.path(resolved["file"])
@@ -337,5 +343,6 @@ def _resolve_relative(
 
 
 def _copy_dicts(raw: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of nested dicts, so that :func:`clear_replaced` spares the original."""
+    """Return a copy of nested dicts, so that :func:`clear_replaced` does not change the
+    original."""
     return {key: _copy_dicts(item) if isinstance(item, dict) else item for key, item in raw.items()}

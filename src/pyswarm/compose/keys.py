@@ -1,7 +1,8 @@
-"""Keys of stack files: how each is read, how files are merged in it, and its meaning.
+"""The keys of stack files: how each key is read, how its values from several files are merged, and
+what it means.
 
-The tables of keys, beside their readers, consist of these classes. They hold all facts about a key:
-the documentation's table is printed from them.
+The tables of keys, which are defined next to their reader functions, consist of these classes. The
+tables hold all facts about a key, and the table in the documentation is generated from them.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ def concatenate(old: tuple[Any, ...], new: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entries of both; for the same name, the later file's, if it has a value."""
+    """Return the entries of both mappings. For a name that is in both, the later file's entry wins,
+    unless it has no value."""
     return {**old, **{key: item for key, item in new.items() if item is not None or key not in old}}
 
 
 @attrs.frozen
 class Key:
-    """A key with a meaning. ``description`` and the ``keys`` within it are for the
-    documentation."""
+    """A supported key. ``description`` and the nested ``keys`` are for the documentation."""
 
     read: Callable[[Entry], Any]
     description: str
@@ -56,7 +57,8 @@ class Key:
 
 @attrs.frozen
 class Ignored:
-    """A key that swarm mode does not support: a warning that says what to do ``instead``."""
+    """A key that swarm mode does not support. Using it causes a warning that says what to do
+    ``instead``."""
 
     instead: str
     severity: Severity = Severity.NORMAL
@@ -70,7 +72,8 @@ class Ignored:
 
 @attrs.frozen
 class RejectedKey:
-    """A key that cannot be ignored safely: an error that says what to write ``instead``."""
+    """A key that cannot be ignored safely. Using it causes an error that says what to write
+    ``instead``."""
 
     instead: str
     merge: Merge = take_later
@@ -101,5 +104,5 @@ def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[s
 
 
 def section(description: str, keys: Keys) -> Key:
-    """Return a key with ``keys`` of its own, merged one by one."""
+    """Return a key whose value is a mapping of the nested ``keys``, which are merged one by one."""
     return Key(lambda entry: entry.fields(keys), description, partial(merge_values, keys), keys)

@@ -43,18 +43,20 @@ def load_stack(
     profiles: Sequence[str] | None = None,
     require_contents: bool = True,
 ) -> Stack:
-    """Return the stack ``name`` of its files; a later file adds to earlier ones and overrides them.
+    """Load the stack ``name`` from its files. A later file adds to earlier files and overrides
+    them.
 
-    ``env`` has the variables that files may use, ``read`` returns a file's content by its path.
-    Relative paths begin in ``folder``, the absolute path of the first file's directory, which is
-    required if the files' own paths are relative. With ``rules``, what a swarm would refuse is a
-    mistake, too. Raises one :class:`~pyswarm.errors.InvalidArgument` with a line for each mistake
-    (``FILE:LINE: path: …``); ``details["mistakes"]`` has them as data.
+    ``env`` has the variables that files may use, and ``read`` returns a file's content by its path.
+    Relative paths are resolved against ``folder``, the absolute path of the first file's directory,
+    which is required if the files' own paths are relative. With ``rules``, anything that a swarm
+    would refuse is reported as a mistake too. Raises one :class:`~pyswarm.errors.InvalidArgument`
+    with a line for each mistake (``FILE:LINE: path: …``); ``details["mistakes"]`` has them as data.
 
     ``dialect`` decides whether env files, ``.env``, nested variables and empty values are read as
-    ``docker stack deploy`` or as ``docker compose`` reads them. ``profiles`` are the active ones,
-    by default those in the variable ``COMPOSE_PROFILES``. Without ``require_contents``, a secret or
-    config whose content cannot be read is a warning, and the stack cannot be deployed.
+    ``docker stack deploy`` or as ``docker compose`` reads them. ``profiles`` are the active
+    profiles, which default to the list in the variable ``COMPOSE_PROFILES``. Without
+    ``require_contents``, a secret or config whose content cannot be read is a warning, and the
+    stack cannot be deployed.
     """
     project = _read(files, env, read, folder, dialect, name)
     as_docker = _as_docker_reads(project)
@@ -77,7 +79,8 @@ def load_stack(
 
 
 def _as_docker_reads(project: ProjectFiles) -> ProjectFiles | None:
-    """Return the files without the keys that ``docker stack deploy`` drops, if that differs."""
+    """Return the files without the keys that ``docker stack deploy`` drops, or None if that makes
+    no difference."""
     raw = without_dropped_keys(project.raw)
     if project.notes.dialect == "compose" or raw["services"] == project.raw.get("services", {}):
         return None
@@ -93,7 +96,8 @@ def _active_profiles(profiles: Sequence[str] | None, project: ProjectFiles) -> S
 
 
 def _apply_rules(rules: Rules, stack: Stack, project: ProjectFiles) -> None:
-    """Collect what ``rules`` refuse. A service with mistakes has no spec, only constraints."""
+    """Collect the violations of ``rules``. A service with mistakes has no spec, so only its
+    constraints are checked."""
     origins = {key: Origin(entries) for key, entries in project.origins.items()}
     for key, raw in project.raw.get("services", {}).items():
         if f"{stack.name}_{key}" not in stack.services:
@@ -114,9 +118,10 @@ def merge_files(
     dialect: Dialect = "stack",
     profiles: Sequence[str] | None = None,
 ) -> dict[str, Json]:
-    """Return the files as one: plain data, of which :func:`load_stack` makes the same stack.
+    """Merge the files into one document of plain data, from which :func:`load_stack` loads the same
+    stack.
 
-    Variables are replaced and paths are absolute. Arguments and errors are those of
+    Variables are replaced and paths are absolute. Arguments and errors are the same as for
     :func:`load_stack`.
     """
     project = _read(files, env, read, folder, dialect)
@@ -226,15 +231,15 @@ def _external(specs: Iterable[ServiceSpec], shared: StackContext) -> Iterator[Ex
     )
     for kind, known in kinds:
         for resource in known.values():
-            is_nodes_own = kind == "network" and resource.name in PREDEFINED_NETWORKS
-            if resource.external and (kind, resource.name) in used and not is_nodes_own:
+            is_predefined = kind == "network" and resource.name in PREDEFINED_NETWORKS
+            if resource.external and (kind, resource.name) in used and not is_predefined:
                 yield External(kind, resource.name, resource.entry)
 
 
 def _payloads(
     found: Mapping[str, SharedResource], files: ProjectFiles, is_required: bool
 ) -> dict[str, bytes]:
-    """Return the contents of secrets or configs, except those of drivers."""
+    """Return the contents of secrets or configs, except for contents that a driver provides."""
     contents = {}
     for name, resource in found.items():
         with resource.entry.collecting_errors():
@@ -249,7 +254,7 @@ def _payloads(
 
 
 def _source(resource: SharedResource) -> str:
-    """Return the one key that gives the content."""
+    """Return the key that provides the content. Raises an error unless there is exactly one."""
     sources = [source for source in SOURCES if source in resource.raw]
     if len(sources) != 1:
         problem = (

@@ -1,8 +1,9 @@
 """Volumes of a service: ``data:/data:ro`` in all its forms, and the long form.
 
-A source that begins with ``.``, ``/``, ``~``, ``C:`` or two backslashes is a path of the node; any
-other is a volume. Its driver and labels are under the file's own ``volumes``, and the mount carries
-them, since a node creates a volume when a task needs it.
+A source that begins with ``.``, ``/``, ``~``, ``C:`` or two backslashes is a path on the node; any
+other source is the name of a volume. A volume's driver and labels are defined in the file's
+top-level ``volumes`` section, and are copied into the mount, since a node creates a volume when a
+task needs it.
 """
 
 from __future__ import annotations
@@ -89,8 +90,8 @@ class BaseDirectories:
     home: str
 
     def path(self, path: str) -> str:
-        """Return a path on the node. It is relative to the first file's folder; ``~`` is the
-        home.
+        """Return the absolute form of a path. A relative path is resolved against ``folder``, and
+        ``~`` stands for ``home``.
         """
         if path.startswith("~"):
             path = self.home + path[1:]
@@ -101,7 +102,7 @@ class BaseDirectories:
 
 @attrs.frozen
 class VolumeUse:
-    """A mount of the file, with its place."""
+    """One mount of a service: its parsed values, and its location in the file."""
 
     raw: Mapping[str, Any]
     entry: Entry = attrs.field(eq=False)
@@ -144,7 +145,7 @@ def _tmpfs(entry: Entry) -> VolumeUse:
 
 
 def merge_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
-    """Merge two lists by target; a later file's mount replaces an earlier one."""
+    """Merge two lists by target; a later file's mount replaces an earlier mount."""
     by_target = {use.target: use for use in (*old, *new)}
     return tuple(by_target[target] for target in sorted(by_target))
 

@@ -30,7 +30,7 @@ UNDER_DEPLOY: dict[str, tuple[str, ...]] = {
 """Keys of a service, with the path below ``deploy`` that has the same meaning."""
 
 DROPPED_BY_DOCKER = ("links", "network_mode", "security_opt", "shm_size", "tmpfs")
-"""Keys that we read, and that ``docker stack deploy`` accepts but ignores."""
+"""Keys that pyswarm reads, and that ``docker stack deploy`` accepts but ignores."""
 
 CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 
@@ -134,7 +134,7 @@ def _memory_mounts(service: Service, origin: Origin) -> None:
 
 
 def _mount(service: Service, use: VolumeUse) -> None:
-    """Add a mount, unless the service's own ``volumes`` has one at that target."""
+    """Add a mount, unless the service's own ``volumes`` has a mount at that target."""
     volumes = service.get("volumes", ())
     if all(volume.target != use.target for volume in volumes):
         service["volumes"] = (*volumes, use)
@@ -182,7 +182,7 @@ def _links(service: Service, services: Mapping[str, Service]) -> None:
 
 
 def _make_dependencies_jobs(service: Service, services: Mapping[str, Service]) -> None:
-    """Turn the services whose completion this one waits for into jobs."""
+    """Turn the services whose completion ``service`` waits for into jobs."""
     for name, use in service.get("depends_on", {}).items():
         other = services.get(name)
         if other is None or use.raw.get("condition") != "service_completed_successfully":

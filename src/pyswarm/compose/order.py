@@ -18,8 +18,8 @@ CONDITIONS: dict[str, Condition] = {
 def start_dependencies(
     services: Mapping[str, Mapping[str, Any]],
 ) -> dict[str, dict[str, Condition]]:
-    """Return for each service those that it waits for, and until when. Each service comes after
-    those.
+    """Return, for each service, the services that it waits for and the condition for each. In the
+    result, every service comes after the services that it waits for.
 
     Impossible conditions are omitted with a warning: only jobs are ever completed, and services in
     a cycle would wait forever.
@@ -27,29 +27,29 @@ def start_dependencies(
     uses = {
         key: {
             name: (use, condition)
-            for name, use in reversed(raw.get("depends_on", {}).items())  # taken from the end
+            for name, use in reversed(raw.get("depends_on", {}).items())  # popped from the end
             if (condition := _condition(name, use, services)) is not None
         }
         for key, raw in services.items()
     }
     dependencies: dict[str, dict[str, Condition]] = {}
-    begun: dict[str, dict[str, Condition]] = {}  # each before those that it waits for
+    visited: dict[str, dict[str, Condition]] = {}  # the services visited by the depth-first search
     for first in services:
-        ahead = [first]
-        while ahead:
-            key = ahead[-1]
-            conditions = begun.setdefault(key, {})
+        stack = [first]
+        while stack:
+            key = stack[-1]
+            conditions = visited.setdefault(key, {})
             name = next(reversed(uses[key]), None)
             if key in dependencies or name is None:
                 dependencies[key] = conditions
-                ahead.pop()
+                stack.pop()
             elif name in dependencies:
                 conditions[name] = uses[key].pop(name)[1]
-            elif name in begun:
+            elif name in visited:
                 use, _ = uses[key].pop(name)
                 use.entry.warn(f"{key!r} and {name!r} wait for each other", "leave one of them out")
             else:
-                ahead.append(name)
+                stack.append(name)
     return dependencies
 
 

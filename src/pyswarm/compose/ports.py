@@ -52,7 +52,7 @@ def _ranges(item: Entry) -> str:
 
 
 def merge_ports(old: tuple[PortConfig, ...], new: tuple[PortConfig, ...]) -> Any:
-    """Merge two lists by published port; a later file's port replaces an earlier one."""
+    """Merge two lists by published port; a later file's port replaces an earlier port."""
     by_identity = {_identity(port): port for port in (*old, *new)}
     return tuple(sorted(by_identity.values(), key=lambda port: port.published_port))
 
@@ -87,7 +87,7 @@ def _parse_short_syntax(entry: Entry) -> tuple[PortConfig, ...]:
         _warn_of_address(entry, match["address"])
     published, target = match["published"] or "", match["target"]
     protocol = f"/{match['protocol']}" if match["protocol"] else ""
-    if "-" in published and "-" not in target:  # one port of the tasks, published at several
+    if "-" in published and "-" not in target:  # one target port with a range of published ports
         first, _, last = published.partition("-")
         if not 0 < int(first) <= int(last) <= PORT_MAX:
             raise entry.refuse(f"{text(entry)!r} is not a port: ports range from 1 to {PORT_MAX}")

@@ -17,7 +17,7 @@ from pyswarm.model.specs import ConfigSpec, Driver, IPAMConfig, IPAMOptions, Net
 
 DRIVER = "overlay"  # the default driver of networks
 BESIDE_EXTERNAL = ("name", "external")
-"""The keys that apply to an external object. The others say how to create one."""
+"""The keys that apply to an external object. The other keys say how to create an object."""
 
 
 def _external(entry: Entry) -> Any:
@@ -29,7 +29,7 @@ def _external(entry: Entry) -> Any:
 
 def _addresses(entry: Entry) -> tuple[IPAMConfig, ...]:
     configs = [item.attempt(_address) for item in entry.entries()]
-    return tuple(resource for resource in configs if resource is not None)
+    return tuple(config for config in configs if config is not None)
 
 
 def _address(entry: Entry) -> IPAMConfig:
@@ -92,7 +92,7 @@ CONFIG: Keys = PAYLOAD
 
 @attrs.frozen
 class SharedResource:
-    """A network, volume, secret or config of the file. ``name`` is the full one."""
+    """A network, volume, secret or config of the file. ``name`` is its full name in the swarm."""
 
     name: str
     external: bool
@@ -101,7 +101,8 @@ class SharedResource:
     entry: Entry
 
     def at(self, key: str) -> Entry:
-        """Return the place of ``key`` in the last file that has it."""
+        """Return the entry for ``key`` in this object's last definition, or the object's own entry
+        if the key is not there."""
         return self.entry.at(key) if key in (self.entry.value or ()) else self.entry
 
 
@@ -133,8 +134,10 @@ def resource_section(keys: Keys, kind: str) -> Key:
         result = dict(old)
         for key, raw in new.items():
             before = old.get(key)
-            is_other = before is None or bool(raw.get("external")) != bool(before.get("external"))
-            result[key] = raw if is_other else _merge_resource(keys, before, raw)
+            is_replaced = before is None or bool(raw.get("external")) != bool(
+                before.get("external")
+            )
+            result[key] = raw if is_replaced else _merge_resource(keys, before, raw)
         return result
 
     return Key(read, f"the {kind}s that services can refer to", merge, keys)
@@ -151,13 +154,15 @@ def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str
         external = resource.get("external", False)
         full = resource.get("name") or (external if isinstance(external, str) else "")
         full = full or (key if external else f"{stack}_{key}")
-        marked = {**resource.get("labels", {}), NAMESPACE: stack}
-        resources[key] = SharedResource(full, bool(external), marked, resource, resource["entry"])
+        stack_labels = {**resource.get("labels", {}), NAMESPACE: stack}
+        resources[key] = SharedResource(
+            full, bool(external), stack_labels, resource, resource["entry"]
+        )
     return resources
 
 
 def default_network(stack: str, entry: Entry) -> SharedResource:
-    """Return the network of services that name none."""
+    """Return the network of services that list no networks."""
     return SharedResource(f"{stack}_default", False, {NAMESPACE: stack}, {}, entry)
 
 

@@ -1,7 +1,8 @@
-"""Checks a stack against the rules of a swarm, and names file and line.
+"""Checks a stack against the rules of a swarm, and reports the file and line of each violation.
 
 The rules themselves belong to the swarm and are passed as an argument. The docker CLI accepts files
-that break them and lets the swarm refuse, so ``load_stack`` applies them only if the caller wants.
+that break them and lets the swarm refuse, so ``load_stack`` applies them only if the caller passes
+them.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Rules:
 
 
 def check_stack(stack: Stack, rules: Rules) -> None:
-    """Check a stack that was loaded without ``rules``. Raises all that they refuse as one error."""
+    """Check a stack that was loaded without ``rules``. Raises all violations as one error."""
     notes = Diagnostics({})
     origins = {
         name: Origin((entry,))
@@ -66,8 +67,8 @@ def check_stack(stack: Stack, rules: Rules) -> None:
 def refusals(
     stack: Stack, rules: Rules, origins: Mapping[str, Origin]
 ) -> Iterator[InvalidArgument]:
-    """Yield what ``rules`` refuse, each error with its place. ``origins`` has the places of
-    services by full name; a service without one is not checked."""
+    """Yield an error, with its location, for each violation of ``rules``. ``origins`` has the
+    locations of services by full name; a service that is not in it is not checked."""
     published: dict[tuple[object, int], str] = {}
     for name, spec in stack.services.items():
         if name not in origins:
@@ -111,7 +112,7 @@ def constraint_errors(
 
 
 def _item(origin: Origin, text: str) -> Entry:
-    """Return the list's element with this text, in whichever file it is."""
+    """Return the entry of the constraint with this text, from whichever file defines it."""
     for entry in reversed(origin.entries):
         constraints_entry = Origin((entry,)).find(*CONSTRAINTS)
         for item in (
@@ -123,6 +124,7 @@ def _item(origin: Origin, text: str) -> Entry:
 
 
 def _with_place(entry: Any, error: InvalidArgument) -> InvalidArgument:
-    """Return the error with its place, and with the hint's last line, which says what to do."""
+    """Return the error with the location of ``entry``, and with the hint's last line, which says
+    what to do."""
     located: InvalidArgument = entry.refuse(error.message, error.hint.rpartition("\n")[2])
     return located

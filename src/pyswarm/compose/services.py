@@ -1,4 +1,4 @@
-"""The keys of a service, and how each is read."""
+"""The keys of a service, and how each key is read."""
 
 from __future__ import annotations
 
@@ -49,10 +49,11 @@ from pyswarm.model.states import RestartCondition
 
 DEFAULT_NETWORK = "default"
 PREDEFINED_NETWORKS = ("host", "bridge", "none", "default")
-"""Networks that every node has, where tasks have no names."""
+"""Networks that every node has, and on which tasks have no DNS names."""
 
 HAS_MISTAKES = "x-wrong"
-"""Marks a service with mistakes of its own, which may cause others."""
+"""The key that marks a service in which mistakes were found. Such a service gets no spec, because
+its mistakes could cause misleading follow-up errors."""
 
 USE_NAMES_HINT = "services find each other by name"
 CONFIGURE_NODES_HINT = "configure it on the nodes"
@@ -83,7 +84,7 @@ def _ulimits(entry: Entry) -> dict[str, Ulimit]:
 def hosts(entry: Entry) -> tuple[str, ...]:
     """Return ``IP NAME`` lines from a mapping, or from a list of ``NAME:IP`` or ``NAME=IP``."""
     if entry.value.__class__ is MappingNode:
-        entries = [(one, key, text(one)) for key, one in sorted(entry.named().items())]
+        entries = [(child, key, text(child)) for key, child in sorted(entry.named().items())]
     else:
         entries = []
         for item in entry.entries():
@@ -123,7 +124,7 @@ RESTARTS = ("", "no", "always", "unless-stopped", "on-failure")
 
 
 def _restart(entry: Entry) -> RestartPolicy | str:
-    """Read the policy. ``no`` removes an earlier file's."""
+    """Read the restart policy. ``no`` removes the policy of an earlier file."""
     word, colon, attempts = text(entry).partition(":")
     if word not in RESTARTS or (colon and not attempts.isdecimal()):
         raise entry.wrong("one of no, always, unless-stopped, on-failure, on-failure:TIMES")
@@ -137,7 +138,8 @@ def _restart(entry: Entry) -> RestartPolicy | str:
 
 @attrs.frozen
 class ObjectUse:
-    """The use of a network, secret or config, with its place."""
+    """A service's reference to a network, secret, config or other service, with its options and its
+    location in the file."""
 
     key: str
     raw: Mapping[str, Any]
@@ -233,7 +235,7 @@ DEPENDENCY: dict[str, Callable[[Any], Any]] = {
 
 
 def depends_on(entry: Entry) -> dict[str, ObjectUse]:
-    """Read the other services, and the condition for each."""
+    """Read the services to wait for, each with its condition."""
     if entry.value.__class__ is MappingNode:
         return {
             key: ObjectUse(key, {} if child.is_null else child.fields(DEPENDENCY), child)
@@ -291,7 +293,7 @@ def _links(entry: Entry) -> tuple[ObjectUse, ...]:
 
 
 def _platform(entry: Entry) -> str:
-    service_spec("platform", platforms=[name(entry)])  # rejects a malformed one
+    service_spec("platform", platforms=[name(entry)])  # rejects a malformed platform
     return name(entry)
 
 

@@ -1,7 +1,7 @@
 """Converts services of a stack file to the model's specs.
 
-Lists without an order in the file have the docker CLI's order, so that the CLI and pyswarm deploy
-identical services.
+Lists whose order the file does not define are sorted as the docker CLI sorts them, so that the CLI
+and pyswarm deploy identical services.
 """
 
 from __future__ import annotations
@@ -55,12 +55,14 @@ DNS_KEYS = ("dns", "dns_search", "dns_opt")  # in the order of the fields of ``D
 
 @attrs.frozen
 class Origin:
-    """The places of an object: its entry in each file that has it, in their order."""
+    """The locations of an object: its entry in each file that defines it, in the order of the
+    files."""
 
     entries: tuple[Entry, ...]
 
     def find(self, *keys: str) -> Entry:
-        """Return the last file's entry for a key; the object itself if none has it."""
+        """Return the entry at the path ``keys`` from the last file that has it, or the object's
+        first entry if no file has it."""
         for entry in reversed(self.entries):
             for key in keys:
                 if key not in (entry.value or ()):
@@ -86,26 +88,28 @@ class StackContext:
 
 
 def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackContext) -> ServiceSpec:
-    """Return the spec of the service ``key``. Raises ``InvalidArgument`` with the place."""
+    """Return the spec of the service ``key``. Raises ``InvalidArgument`` with the location of the
+    mistake."""
     if "image" not in raw:
         hint = "a swarm does not build images: push the image, and give its name"
         raise origin.find().refuse("'image' is missing", hint)
-    wanted = raw.get("deploy", {})
-    if "replicas" in wanted and wanted.get("mode", "replicated").startswith("global"):
+    raw_deploy = raw.get("deploy", {})
+    if "replicas" in raw_deploy and raw_deploy.get("mode", "replicated").startswith("global"):
         entry = origin.find("deploy", "replicas")
-        raise entry.refuse(f"replicas cannot be used with mode {wanted['mode']!r}")
-    marked = {NAMESPACE: shared.stack}
+        raise entry.refuse(f"replicas cannot be used with mode {raw_deploy['mode']!r}")
+    stack_label = {NAMESPACE: shared.stack}
     added, dropped = _capabilities(raw.get("cap_add", ()), raw.get("cap_drop", ()))
     keywords = {
-        # Keys with the name of a keyword have its meaning, unless they are converted below.
+        # A key that is also a keyword of ``service_spec`` is passed as it is, unless it is
+        # converted below.
         **{name: content for name, content in raw.items() if name in KEYWORDS},
-        **deploy.options(wanted),
+        **deploy.options(raw_deploy),
         "image": _image(raw["image"], origin),
         "command": raw.get("entrypoint"),
         "args": raw.get("command"),
         "env": sorted(environment(raw.get("environment", {}))),
-        "labels": {**wanted.get("labels", {}), **marked, IMAGE: raw["image"]},
-        "container_labels": {**raw.get("labels", {}), **marked},
+        "labels": {**raw_deploy.get("labels", {}), **stack_label, IMAGE: raw["image"]},
+        "container_labels": {**raw.get("labels", {}), **stack_label},
         "dir": raw.get("working_dir"),
         "ports": sorted(raw.get("ports", ()), key=lambda port: port.published_port),
         "groups": raw.get("group_add"),
@@ -113,7 +117,7 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         "hosts": raw.get("extra_hosts"),
         "cap_add": added,
         "cap_drop": dropped,
-        "restart": deploy.restart_policy(wanted.get("restart_policy"), raw.get("restart")),
+        "restart": deploy.restart_policy(raw_deploy.get("restart_policy"), raw.get("restart")),
         "healthcheck": _health(raw.get("healthcheck"), origin),
         "mounts": _mounts(raw, shared),
         "networks": _attachments(key, raw, shared, origin.find()),
@@ -132,11 +136,12 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         keywords["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
     options: Any = {key: value for key, value in keywords.items() if value is not None}
     spec = service_spec(f"{shared.stack}_{key}", **options)
-    return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), wanted))
+    return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), raw_deploy))
 
 
 def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackContext) -> None:
-    """Collect uses of undefined objects by a service that has other mistakes, and so no spec."""
+    """Collect the references to undefined objects of a service that gets no spec because it has
+    other mistakes."""
     if "image" in raw:
         _image(raw["image"], origin)
     _attachments(key, raw, shared, origin.find())
@@ -146,7 +151,7 @@ def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackCo
 
 
 def _image(written: str, origin: Origin) -> str:
-    """Return the image with its tag. An invalid one is collected as a mistake."""
+    """Return the image with its tag. An invalid image is collected as a mistake."""
     with origin.find("image").collecting_errors():
         return str(ImageReference.parse(written).tagged)
     return written
@@ -172,17 +177,17 @@ def _with_swap(task: TaskSpec, raw: Mapping[str, Any]) -> TaskSpec:
     return attrs.evolve(task, resources=resources)
 
 
-def _as_sent(task: TaskSpec, wanted: Mapping[str, Any]) -> TaskSpec:
+def _as_sent(task: TaskSpec, raw_deploy: Mapping[str, Any]) -> TaskSpec:
     """Return the task in the form in which the Engine API receives it."""
     if pids := task.resources.limits.pids:
         assert task.container is not None
         task = attrs.evolve(task, container=attrs.evolve(task.container, pids_limit=pids))
-    return attrs.evolve(task, given=_empty_parts(task, wanted))
+    return attrs.evolve(task, given=_empty_parts(task, raw_deploy))
 
 
-def _empty_parts(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
+def _empty_parts(task: TaskSpec, raw_deploy: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names of empty parts that the docker CLI sends."""
-    resources, empty_parts = wanted.get("resources", {}), []
+    resources, empty_parts = raw_deploy.get("resources", {}), []
     if "limits" in resources and task.resources.limits == NO_LIMITS:
         empty_parts.append(LIMITS)
     if "reservations" in resources and task.resources.reservations == NO_RESOURCES:
@@ -191,7 +196,7 @@ def _empty_parts(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
         empty_parts.append(RESOURCES)
     if task.placement == NO_PLACEMENT:
         empty_parts.append(PLACEMENT)
-    if wanted.get("restart_policy", {}).get("window") == 0:
+    if raw_deploy.get("restart_policy", {}).get("window") == 0:
         empty_parts.append(WINDOW)
     return tuple(empty_parts)
 
@@ -199,7 +204,8 @@ def _empty_parts(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
 def _attachments(
     key: str, service: Mapping[str, Any], shared: StackContext, entry: Entry
 ) -> list[NetworkAttachmentConfig]:
-    """Return the networks by name; the service's own name is the last of its aliases."""
+    """Return the service's network attachments, sorted by network name; the service's own name is
+    the last of its aliases."""
     if service.get("network_mode") == "none":
         return []
     attachments = []
@@ -217,13 +223,13 @@ def _attachments(
                 driver_options=raw.get("driver_opts", {}),
             )
         )
-    return sorted(attachments, key=lambda reference: reference.target)
+    return sorted(attachments, key=lambda attachment: attachment.target)
 
 
 def _files(
     cls: type[R], kind: str, uses: Iterable[ObjectUse], known: Mapping[str, SharedResource]
 ) -> list[R]:
-    """Return the references to secrets or configs, by name."""
+    """Return the references to secrets or configs, sorted by name."""
     references: dict[str, R] = {}
     for use in uses:
         if use.key not in known:
@@ -238,7 +244,8 @@ def _files(
 
 
 def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
-    """Return the configs, with that of a Windows account, which is not a file."""
+    """Return the references to configs, including the config of a Windows credential spec, which is
+    not mounted as a file."""
     references = _files(ConfigReference, "config", raw.get("configs", ()), known)
     account = raw.get("credential_spec", {}).get("config")
     if account in known:
@@ -274,7 +281,8 @@ def _health(raw: Mapping[str, Any] | None, origin: Origin) -> Healthcheck | None
 
 
 def _capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], list[str]]:
-    """Return capabilities by full name, in order. Added ones are not dropped."""
+    """Return the sorted full names of the capabilities to add and to drop. A capability in both
+    lists is added and not dropped."""
     added, dropped = _full_names(add), _full_names(drop)
     return sorted(added), sorted(dropped - added)
 

@@ -1,7 +1,7 @@
 """A stack: the networks, secrets, configs and services that its files ask for.
 
 All specs have their full names (``shop_web``) and the label ``com.docker.stack.namespace``, as with
-the docker CLI, so that each of the two can manage a stack that the other deployed.
+the docker CLI, so that pyswarm and the docker CLI can each manage a stack that the other deployed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ Condition = Literal["started", "healthy", "completed"]
 class External:
     """An object that a service uses and that the swarm must have already.
 
-    ``place`` is its place in the file: ``raise external.place.refuse("…")`` names file and line.
+    ``place`` is the object's location in the file: ``raise external.place.refuse("…")`` names file
+    and line.
     """
 
     kind: Kind
@@ -41,7 +42,7 @@ class Stack:
 
     Services refer to networks, secrets and configs by name: ids are looked up when the service is
     created. ``after`` says for the first start which services wait for others, and until when:
-    ``{"shop_web": {"shop_db": "healthy"}}``. It has no cycle.
+    ``{"shop_web": {"shop_db": "healthy"}}``. These dependencies contain no cycle.
     """
 
     name: str
@@ -50,7 +51,7 @@ class Stack:
     configs: Mapping[str, ConfigSpec] = FrozenDict()
     services: Mapping[str, ServiceSpec] = FrozenDict()
     secret_data: Mapping[str, bytes] = attrs.field(default=FrozenDict(), repr=False)
-    """Payloads by the secret's name; those with a driver have none."""
+    """Payloads by the secret's name; a secret with a driver has no entry."""
     config_data: Mapping[str, bytes] = attrs.field(default=FrozenDict(), repr=False)
     """Payloads by the config's name."""
     external: tuple[External, ...] = ()
@@ -66,13 +67,14 @@ class Stack:
     docker_services: Mapping[str, ServiceSpec] = attrs.field(
         default=FrozenDict(), repr=False, metadata=since(3)
     )
-    """The services that ``docker stack deploy`` would create differently because it drops keys such
-    as ``tmpfs``, as it would create them. This is empty in the ``compose`` dialect."""
+    """The specs that ``docker stack deploy`` would create, for the services where they differ from
+    ``services`` because it drops keys such as ``tmpfs``. This is empty in the ``compose``
+    dialect."""
 
 
 @attrs.frozen
 class ExportedStack:
-    """A stack file as plain data, and what a person has to add."""
+    """A stack file as plain data, with notes on what the user has to add by hand."""
 
     name: str
     data: Mapping[str, Json]

@@ -28,11 +28,11 @@ _line = re.compile(r"[^\n]*")
 def split_words(text: str) -> tuple[str, ...]:
     r"""Split a command into words as the docker CLI does without a shell: a backslash takes the
     next character literally, also in double quotes (``"\n"`` is ``n``); ``#`` begins a comment.
-    Raises ``InvalidArgument`` for an open quote."""
+    Raises ``InvalidArgument`` for an unclosed quote."""
     words: list[str] = []
-    is_open, position = False, 0  # whether the last word continues
+    is_in_word, position = False, 0  # whether the last word continues
     while position < len(text):
-        if not is_open and text[position] == "#":
+        if not is_in_word and text[position] == "#":
             position = _line.match(text, position).end()  # type: ignore[union-attr]
             continue
         part = _part.match(text, position)
@@ -45,11 +45,11 @@ def split_words(text: str) -> tuple[str, ...]:
             )
         position = part.end()
         if part["space"]:
-            is_open = False
+            is_in_word = False
             continue
-        if not is_open:
+        if not is_in_word:
             words.append("")
-            is_open = True
+            is_in_word = True
         double = part["double"]
         words[-1] += (
             _escape.sub(r"\1", double)
@@ -60,7 +60,7 @@ def split_words(text: str) -> tuple[str, ...]:
 
 
 _digits = re.compile(r"\+?[0-9]{1,18}")
-INTEGER_MAX = (1 << 64) - 1  # larger ones are floats to Go
+INTEGER_MAX = (1 << 64) - 1  # Go reads larger integers as floats
 EXPONENT_FROM = 6  # digits before the point from which Go writes a float with an exponent
 
 
@@ -70,7 +70,8 @@ def text(entry: Entry) -> str:
 
 
 def _scalar(entry: Entry) -> ScalarNode:
-    """Return the text or number here. Other values may hold a secret, and are not shown."""
+    """Return the entry's scalar. The error for a list or mapping does not show the value, which may
+    hold a secret."""
     if entry.value.__class__ is not ScalarNode:
         description = "a mapping" if entry.value.__class__ is MappingNode else "a list"
         raise entry.refuse(f"expected a string, not {description}")
@@ -143,12 +144,12 @@ def texts(entry: Entry) -> tuple[str, ...]:
 
 
 def one_or_more(entry: Entry) -> tuple[str, ...]:
-    """Read a string, or a list of them."""
+    """Read a string, or a list of strings."""
     return (text(entry),) if entry.value.__class__ is ScalarNode else texts(entry)
 
 
 def command(entry: Entry) -> tuple[str, ...]:
-    """Read a list of words, or a string that is split into them."""
+    """Read a list of words, or a string that is split into words."""
     return split_words(text(entry)) if entry.value.__class__ is ScalarNode else texts(entry)
 
 
@@ -158,14 +159,15 @@ def flag(entry: Entry) -> bool:
 
 
 def one_of(*words: str) -> Callable[[Entry], str | None]:
-    """Read one of some words. An unset variable gives an empty text, which counts as missing."""
+    """Return a reader for one of ``words``. An empty string, which an unset variable produces,
+    counts as a missing value."""
     return lambda entry: entry.word(*words) if entry.value != "" else None
 
 
 def whole_number(entry: Entry) -> int:
-    """Read a whole number from 0 on."""
+    """Read a non-negative integer."""
     written = text(entry)
-    if not entry.value.plain and _digits.fullmatch(written):  # 010 of a variable is ten
+    if not entry.value.plain and _digits.fullmatch(written):  # a variable's 010 is decimal
         return int(written)
     try:
         return entry.number(INT_MAX)
@@ -176,7 +178,7 @@ def whole_number(entry: Entry) -> int:
 
 
 def limit(entry: Entry) -> int:
-    """Read a whole number from 0 on, or -1 for none."""
+    """Read a non-negative integer, or -1 for no limit."""
     return -1 if entry.value == "-1" else whole_number(entry)
 
 

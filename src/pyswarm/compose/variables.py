@@ -3,7 +3,7 @@
 The ``stack`` dialect follows the docker CLI, and adds Compose's ``${A:+then}``, ``${A+then}`` and
 braced variables within a default. Any other ``$`` in a default is literal, so that password hashes
 survive there. A ``$`` that does not begin a variable is rejected, because the CLI silently drops
-text around some of these.
+the text around such a ``$`` in some cases.
 
 The ``compose`` dialect substitutes within a default as it does elsewhere, and keeps a lone ``$``.
 """
@@ -16,7 +16,7 @@ from typing import Literal
 
 from pyswarm.errors import InvalidArgument
 
-NESTING_MAX = 20  # defaults within defaults; people write two
+NESTING_MAX = 20  # levels of defaults within defaults; real files have at most two
 VALUES_MAX = 16 * 1024 * 1024
 """The limit for the characters of all replaced values together: otherwise, a few lines that double
 each other would fill the memory."""
@@ -29,7 +29,7 @@ _dropped = re.compile(r":?[-?][^}]")
 _unbraced = re.compile(r"\$[$A-Za-z_]")
 
 Dialect = Literal["stack", "compose"]
-"""Whose rules apply where ``docker stack deploy`` and ``docker compose`` read a file
+"""Which tool's rules apply where ``docker stack deploy`` and ``docker compose`` read a file
 differently."""
 
 USE_COMPOSE = "use the dialect 'compose' to read it as docker compose does"
@@ -38,7 +38,7 @@ Warn = Callable[[str, str], None]  # takes the problem, and what to do about it
 
 
 class Variables:
-    """The variables of a stack. Each one that is not set causes one warning."""
+    """The variables of a stack. Each variable that is not set causes one warning."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Variables:
         return self._substitute_all(text, 0, warn)
 
     def _substitute_all(self, text: str, depth: int, warn: Warn) -> str:
-        """Replace all variables, but in a default (``depth`` > 0) only those in braces."""
+        """Replace all variables, but in a default (``depth`` > 0) only the variables in braces."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
             match = _dollar.match(text, at)
@@ -108,7 +108,7 @@ class Variables:
     def _substitute_braced(
         self, text: str, match: re.Match[str], depth: int, warn: Warn
     ) -> tuple[str, int]:
-        """Return the value of ``${name…}``, and its end."""
+        """Return the value of ``${name…}``, and the position after its closing brace."""
         name, operator = match["braced"], _operator.match(text, match.end())
         if operator is None:
             hint = "known: ${A}, ${A:-else}, ${A-else}, ${A:?why}, ${A?why}, ${A:+then}, ${A+then}"
@@ -117,10 +117,10 @@ class Variables:
             return self._value(name, warn), operator.end()
         end = self._closing_brace(text, name, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
-        is_there = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
+        has_value = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
-            return self._substitute_default(word, depth, warn) if is_there else "", end + 1
-        if is_there:
+            return self._substitute_default(word, depth, warn) if has_value else "", end + 1
+        if has_value:
             return self.env[name], end + 1
         if sign == "?":
             suffix = f": {word}" if word else ""
@@ -135,7 +135,7 @@ class Variables:
         return self._substitute_all(word, depth + 1, warn)
 
     def _closing_brace(self, text: str, name: str, start: int) -> int:
-        """Return the end of the brace in ``${name``."""
+        """Return the position of the brace that closes ``${name``."""
         depth = 1
         for match in _inner.finditer(text, start):
             depth += 1 if match[0] != "}" else -1

@@ -1,4 +1,5 @@
-"""Writes several files as one: plain data, of which ``load_stack`` makes the same stack.
+"""Writes the merged files as one document of plain data, from which ``load_stack`` loads the same
+stack.
 
 Variables are replaced, paths are absolute, and the variables of the files under ``env_file`` are
 included. The docker CLI can read the result too: keys that it rejects get the prefix
@@ -47,7 +48,7 @@ def _section(keys: Keys, raw: Mapping[str, Any], project: ProjectFiles) -> dict[
     if any(_is_conditional(use) for use in raw.get("depends_on", {}).values()):
         conditions = {name: dict(use.raw) for name, use in raw["depends_on"].items()}
         written[f"{OWN_PREFIX}depends_on"] = conditions
-    if isinstance(raw.get("external"), str):  # the old form
+    if isinstance(raw.get("external"), str):  # the old form, ``external: {name: …}``
         written |= {"name": _text(raw["external"]), "external": True}
     if "file" in raw and "template_driver" in keys:
         written["file"] = _text(project.base.path(raw["file"]))
