@@ -1,10 +1,10 @@
 """Internal: the simulator, which runs a whole swarm in virtual time, with faults drawn from a seed.
 
-``world`` runs real node machines on simulated networks, disks and executors. ``simulation`` runs
-one history (faults, recovery, convergence), and ``campaign`` runs many. ``recording`` replays one
-node, and ``certificates`` simulates the expiry and renewal of the certificates by which hosts trust
-each other. The invariants are in :mod:`pyswarm.invariants`. The same seed gives the same history,
-event for event.
+``world`` runs real node machines on simulated networks, disks and executors. A *history* is one
+simulated run of a swarm: faults, recovery and convergence. ``simulation`` runs one history, and
+``campaign`` runs many histories. ``recording`` replays one node, and ``certificates`` simulates the
+expiry and renewal of the certificates by which hosts trust each other. The invariants are in
+:mod:`pyswarm.invariants`. The same seed gives the same history, event for event.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs many seeds and sums up their results."""
+"""Runs the histories of many seeds, and summarizes their results."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from pyswarm.sim.workloads import Production
 
 ANY = "any"  # the workload of histories whose seed chooses everything
 KINDS = ("mixed", "life", "members", "rotations", "stacks", "timers", "placement", "capacity")
-SPEEDUP = 4.0  # such histories are short: faults and requests are this many times as frequent
+# How much more frequent faults and requests are with ``ANY``, whose histories are short.
+SPEEDUP = 4.0
 
 
 @attrs.frozen(kw_only=True)
@@ -29,14 +30,14 @@ class Plan:
     seconds: float = 60.0
     workload: str | Production = "mixed"
     only: tuple[str, ...] | None = None
-    """The names of the random decisions that are taken (:mod:`~pyswarm.sim.faults`). None means
-    all."""
+    """The names of the random decisions that are taken (:mod:`~pyswarm.sim.faults`). None means all
+    decisions."""
 
     def simulation(self, seed: int, trace: list[str] | None = None) -> Simulation:
         """Return the simulation of a seed.
 
         With the workload ``any`` the seed also chooses the workload and the numbers of nodes, up to
-        the plan's."""
+        the numbers in the plan."""
         make = partial(Simulation, seed, trace=trace, only=self.only)
         if self.workload != ANY:
             return make(managers=self.managers, workers=self.workers, workload=self.workload)

@@ -1,11 +1,12 @@
 """Simulated certificates: roots, roles and dates, without cryptography.
 
-A certificate here has only what its check needs: the roots that lead to it, a role, and two dates.
-Hosts that do not trust each other's certificates exchange no messages. Each host renews its
-certificate as the runtime's renewer does, by the same plan (:class:`pyswarm.ca.Renewal`) and the
-same rules (:mod:`pyswarm.node.certificate_policy`): at a point of the certificate's lifetime, when
-the role changes, or when the leader asks for it. A manager that has caught up signs it with the
-root in the swarm's object. So a rotation, or a year of renewals, is simulated under faults.
+A certificate here has only the fields that its validation needs: the roots that it chains to, a
+role, and two dates. Hosts that do not trust each other's certificates exchange no messages. Each
+host renews its certificate as the runtime's renewer does, with the same schedule
+(:class:`pyswarm.ca.Renewal`) and the same rules (:mod:`pyswarm.node.certificate_policy`): at a
+point of the certificate's lifetime, when the role changes, or when the leader asks for it. A
+manager that has caught up signs the new certificate with the root in the swarm's object. So a
+rotation, or a year of renewals, is simulated under faults.
 """
 
 from __future__ import annotations
@@ -30,11 +31,12 @@ from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
 POLL_S = 0.2
-"""The interval at which a host checks its own certificate, with ticks of the usual length."""
+"""The interval at which a host checks its own certificate, at the default tick length; it grows
+with longer ticks."""
 
 RESPONSE_TIMEOUT_S = 5.0  # how long a host waits for a manager's signature
-EXTERNAL_MAX_S = 1.0
-EXTERNAL_FAILURE_RATE = 0.2  # an external authority takes up to this long, and fails this often
+EXTERNAL_MAX_S = 1.0  # the longest time that an external authority takes to sign
+EXTERNAL_FAILURE_RATE = 0.2  # the fraction of requests that an external authority fails
 
 
 @attrs.frozen
@@ -68,12 +70,12 @@ class HostCredentials:
     """The host's ``life`` (its count of starts and crashes) at its last check."""
     is_asking: bool = False
     request_number: int = 0
-    """The number of the open request; answers to earlier ones are ignored."""
+    """The number of the open request; answers to earlier requests are ignored."""
     renewals: int = 0
 
 
 def first_root(name: str) -> RootCAState:
-    """Return the root with this name."""
+    """Return a simulated root certificate with this name."""
     return RootCAState(
         cert=name.encode(),
         key=b"key",
@@ -83,7 +85,8 @@ def first_root(name: str) -> RootCAState:
 
 
 def next_root(name: str, *, external: bool = False) -> RootRotation:
-    """Return a rotation to the root with this name; an ``external`` one has its key elsewhere."""
+    """Return a rotation to the root with this name; with ``external``, the root's key is kept by an
+    external authority."""
     root = first_root(name)
     return RootRotation(
         cert=root.cert,
@@ -115,8 +118,8 @@ class Certificates:
     def __init__(self, world: World, root: RootCAState) -> None:
         self.refused: int = 0  # messages dropped because one host did not trust the other
         self.untrusted_peers: dict[tuple[str, str], float] = {}
-        """For each (host, sender), the time at which the sender's certificate, though valid, led to
-        no root that the host trusts. A rotation must never cause this."""
+        """For each (host, sender), the time at which the sender presented a valid certificate that
+        did not chain to any root that the host trusts. A rotation must never cause this."""
         self._world = world
         self._known: SigningParameters = root, NODE_EXPIRY_S, (0.0, 0)
         self._rng = world.rng.child("certificates")
@@ -150,14 +153,15 @@ class Certificates:
 
     def _current_signing(self) -> SigningParameters:
         """Return the signing parameters of the manager with the newest store. If all managers are
-        down when an answer arrives, return the last known ones."""
+        down when an answer arrives, return the last known parameters."""
         store = newest_store(self._world)
         if store is not None:
             self._known = signing_parameters(store)
         return self._known
 
     def believes(self, host: SimulatedHost, sender: SimulatedHost) -> bool:
-        """Return whether ``sender``'s certificate is valid, and has a root that ``host`` trusts."""
+        """Return whether ``sender``'s certificate is valid, and chains to a root that ``host``
+        trusts."""
         mine, theirs = self._holders.get(host.name), self._holders.get(sender.name)
         if mine is None or theirs is None:
             return True  # one of them is just joining
@@ -177,7 +181,7 @@ class Certificates:
         return attrs.evolve(host.identity, role=holder.certificate.role)
 
     def certified(self, host: SimulatedHost) -> TLSInfo | None:
-        """Return the certificate that the host reports."""
+        """Return the TLS information that the host reports about its certificate."""
         holder = self._holders.get(host.name)
         if holder is None or host.identity is None:
             return TLSInfo()
@@ -228,8 +232,9 @@ class Certificates:
         )
 
     def _renew(self, host: SimulatedHost, holder: HostCredentials, forced: bool) -> None:
-        """Renew a certificate. A manager with a manager's certificate signs its own; others ask one
-        manager after the other, and if none answers, all of them again later."""
+        """Renew a certificate. A manager with a manager's certificate signs its own certificate.
+        Other nodes ask one manager after another, and if no manager answers, they try again
+        later."""
         machine = host.machine
         if machine is None or holder.life != host.life:
             return

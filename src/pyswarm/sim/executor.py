@@ -1,9 +1,9 @@
-"""The simulated executor of one node: it runs tasks in virtual time, which may crash.
+"""The simulated executor of one node. It runs tasks in virtual time, and the tasks may crash.
 
-Processes end with their node: after a crash no task runs, and the executor knows none. Durations
-and failures are drawn from the seed; a task whose command is ``("exit", "3")`` ends at once with
-that code (``("exit", "3", "1.5")`` after 1.5 s), and ``("sleep", "10")`` succeeds after ten
-seconds.
+Processes end with their node: after a crash no task runs, and the executor knows of no task.
+Durations and failures are drawn from the seed; a task whose command is ``("exit", "3")`` ends at
+once with that code (``("exit", "3", "1.5")`` after 1.5 s), and ``("sleep", "10")`` succeeds after
+ten seconds.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class SimulatedExecutor:
     def perform(self, now: float, effect: Perform) -> tuple[int, DelayedAnswer]:
         """Begin an operation; return its number, and its answer with the delay until then.
 
-        A later operation on the same task replaces an earlier one: check :meth:`is_current`
+        A later operation on the same task replaces an earlier operation: check :meth:`is_current`
         before you deliver the answer.
         """
         self._count += 1
@@ -84,7 +84,7 @@ class SimulatedExecutor:
         return self._count, DelayedAnswer(delay, done)
 
     def is_current(self, task_id: str, number: int) -> bool:
-        """Return False for an operation that a later one has replaced."""
+        """Return False for an operation that a later operation has replaced."""
         return self._latest.get(task_id) == number
 
     def deliver(self, now: float, event: OperationDone) -> None:

@@ -1,7 +1,8 @@
 """Describes the faults of a history, as quantities with units that are drawn from a seed.
 
 A ``Faults`` object has the faults of one history. ``Faults.drawn(rng)`` gives each history its own
-mixture, some of them mild, so that a campaign covers combinations that nobody would think of.
+mixture of faults, sometimes a mild one, so that a campaign covers combinations that nobody would
+think of.
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from pyswarm.sim.network import NetworkFaults
 
 @attrs.frozen(kw_only=True)
 class Faults:
-    """Mean times between events are for the whole swarm, in virtual seconds; 0 means never."""
+    """The faults of one history. Mean times between events apply to the whole swarm and are in
+    virtual seconds; 0 means never."""
 
     network: NetworkFaults = NetworkFaults()
     disk: DiskFaults = DiskFaults()
     executor: ExecutorFaults = ExecutorFaults()
     crash_every_s: float = 0.0
-    """Mean time between two crashes of nodes, which lose power."""
+    """The mean time between two node crashes, each of which simulates a power loss."""
     down_max_s: float = 8.0
     """The longest time until a crashed node starts again."""
     partition_every_s: float = 0.0
@@ -33,22 +35,22 @@ class Faults:
     one_way: float = 0.3
     """Share of partitions that cut one direction only."""
     disk_full_every_s: float = 0.0
-    """Mean time between two disks that fill up."""
+    """The mean time between two events in which a disk fills up."""
     disk_full_max_s: float = 8.0
     """The longest time until a full disk has room again."""
     all_full: float = 0.2
-    """Share of these events that fill the disks of all managers at once."""
+    """Share of the full-disk events that fill the disks of all managers at once."""
     log_entries: int = 0
     """The log is compacted after this many entries, so that slow followers need a snapshot. 0 keeps
     the default."""
     kill_every_s: float = 0.0
-    """Mean time between two running tasks that are killed from outside."""
+    """The mean time between two events in which a running task is killed from outside."""
     clock_skew_max_s: float = 2.0
-    """Wall clocks of hosts differ by up to this, either way."""
+    """The maximum offset of a host's wall clock, in either direction."""
     old: float = 0.0
-    """Share of the hosts that begin with the previous version."""
+    """Share of the hosts that begin with an older version of pyswarm."""
     upgrade_every_s: float = 5.0
-    """Mean time between the upgrades of two such hosts."""
+    """Mean time between the upgrades of two hosts that run the older version."""
 
     @classmethod
     def none(cls) -> Faults:
@@ -83,8 +85,8 @@ class Faults:
         )
 
     def hurried(self, times: float) -> Faults:
-        """Return these faults, more frequent by a factor, with outages shorter by the same
-        factor."""
+        """Return these faults with events ``times`` times as frequent, and outages shorter by the
+        same factor."""
         spans = [
             field.name
             for field in attrs.fields(Faults)
@@ -94,7 +96,8 @@ class Faults:
         return attrs.evolve(self, **{name: getattr(self, name) / times for name in spans})
 
     def only(self, names: Collection[str]) -> Faults:
-        """Return these faults, without the :data:`CONSTANT` ones that ``names`` omits."""
+        """Return these faults, with each continuous fault (:data:`CONSTANT`) turned off unless it
+        is in ``names``."""
         left: Any = self
         for name, (part, field, none) in CONSTANT.items():
             if name not in names:
@@ -122,13 +125,14 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
 class Decisions:
     """The random decisions of one history.
 
-    Each decision, such as ``crash-3``, has its own name and randomness, so one can be left out
-    while the others stay the same. :mod:`~pyswarm.sim.shrinking` relies on that.
+    Each decision, such as ``crash-3``, has its own name and randomness, so one decision can be left
+    out while the other decisions stay the same. :mod:`~pyswarm.sim.shrinking` relies on that.
     """
 
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
-        self.only: Collection[str] | None = None  # the names of the ones that are taken; None: all
+        # The names of the decisions to take; None means all.
+        self.only: Collection[str] | None = None
         self._numbers: dict[str, int] = {}
         self.taken: list[str] = []
 

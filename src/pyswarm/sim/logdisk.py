@@ -2,11 +2,11 @@
 lost.
 
 A write takes time; until it ends, it is neither confirmed nor durable. A crash keeps all confirmed
-writes and a random prefix of the others (the disk may have written more than it has reported),
-perhaps with a part of the next one.
+writes and a random prefix of the unconfirmed writes (the disk may have written more than it has
+reported), perhaps with a part of the next write.
 
-A full disk refuses a write, and then every later write, until the first refused one is repeated and
-finds room.
+A full disk refuses a write, and then every later write, until the first refused write is repeated
+and finds room.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ANSWER_GAP_S = 1e-6  # the interval between the answers to two writes, so that t
 
 @attrs.frozen(kw_only=True)
 class DiskFaults:
-    """The duration of writes, and the probability that a crash tears one."""
+    """The duration of writes, and the probability that a crash tears a write."""
 
     sync_min_s: float = 0.0005
     sync_max_s: float = 0.003
@@ -58,7 +58,7 @@ class LogDisk:
         self._last_done = 0.0
 
     def write(self, now: float, ready: Ready) -> float:
-        """Begin a write; return the time at which it ends (after all earlier ones)."""
+        """Begin a write; return the time at which it ends (after all earlier writes)."""
         self.pending.append(ready)
         faults, rng = self.faults, self._rng
         if faults.stall and rng.chance(faults.stall):

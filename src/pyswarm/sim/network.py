@@ -1,7 +1,7 @@
 """The simulated network: the seed decides whether and when each message arrives.
 
-Delays are in seconds, chances per message. A partition splits the nodes into two sides (or cuts one
-direction only); a slow message may be overtaken by others.
+Delays are in seconds, and probabilities are per message. A partition splits the nodes into two
+sides (or cuts one direction only); a slow message may be overtaken by later messages.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class NetworkFaults:
     duplication: float = 0.0
     """Chance that a message arrives twice."""
     slow: float = 0.0
-    """Chance that a message takes up to ``slow_max_s``, so that others overtake it."""
+    """Chance that a message takes up to ``slow_max_s``, so that later messages overtake it."""
     slow_max_s: float = 0.5
 
 
@@ -37,7 +37,8 @@ class SimulatedNetwork:
         self.counts: dict[str, int] = {"lost": 0, "duplicated": 0, "cut": 0, "slow": 0}
 
     def arrivals(self, sender: str, to: str, now: float) -> list[float]:
-        """Return the delays after which copies of a message arrive: none if it is lost."""
+        """Return the delays after which copies of a message arrive: the list is empty if the
+        message is lost."""
         link, faults, random = (sender, to), self.faults, self._rng.random
         if link in self._cuts:
             self.counts["cut"] += 1

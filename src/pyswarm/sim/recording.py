@@ -40,9 +40,9 @@ class ReplayDifference:
 
 
 def replay(recording: Recording) -> Iterator[ReplayDifference]:
-    """Run a recording again; yield every step whose effects differ from the recorded ones.
+    """Run a recording again; yield every step whose effects differ from the recorded effects.
 
-    Effects are compared by value; exceptions among them by their text.
+    Effects are compared by value, and the exceptions in them by their text.
     """
     machine = NodeMachine(recording.config, recording.started_at)
     for step, (now, input) in enumerate(recording.inputs):

@@ -2,7 +2,8 @@
 invariant.
 
 This is delta debugging (Zeller and Hildebrandt, 2002). Shorter histories and smaller swarms are
-tried first, then histories without parts of their decisions, from halves down to single ones.
+tried first, then histories without some of their decisions, starting with large groups and ending
+with single decisions.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ Play = Callable[[Plan, int], History]
 
 
 class Shrinker:
-    """The smallest history so far that breaks the same invariant."""
+    """Searches for the smallest history that breaks the same invariant, and holds the smallest
+    history found so far."""
 
     def __init__(self, plan: Plan, seed: int, play: Play = Plan.play) -> None:
         self._seed, self._play = seed, play
@@ -32,7 +34,7 @@ class Shrinker:
         )
 
     def run(self) -> Plan:
-        """Shrink the history in every way; return the plan of the smallest one."""
+        """Shrink the history in every way; return the plan of the smallest history."""
         self._shorten()
         self._remove_hosts()
         self._leave_out()

@@ -1,8 +1,8 @@
 """Runs one history from a seed: a swarm under a workload and faults, which must then converge.
 
-First it tests *safety*: no invariant may break while messages are lost and machines crash. Then
-*liveness*: the faults end, all nodes start again, and within a bounded virtual time every service
-must match its spec.
+The history first tests *safety*: no invariant may break while messages are lost and machines crash.
+Then it tests *liveness*: the faults end, all nodes start again, and within a bounded virtual time
+every service must match its spec.
 """
 
 from __future__ import annotations
@@ -69,8 +69,8 @@ STORE_CHECK_S = 2.0
 """The interval at which the leader's whole store is checked."""
 
 REBUILD_CHECK_EVERY = 2
-"""One in this many of these checks also compares the leader's reconcilers with rebuilt ones. The
-seed decides which checks do, so that many seeds cover all moments."""
+"""One in this many store checks also compares the leader's reconcilers with freshly rebuilt
+reconcilers. The seed decides which checks do so, so that many seeds together cover all moments."""
 
 CONVERGENCE_CHECK_S = 0.25
 """The interval at which convergence is checked."""
@@ -80,8 +80,9 @@ VIOLATIONS_MAX = 20
 
 
 COLLECT_EVERY = 200_000
-"""The number of new objects between two runs of the garbage collector: more than one history
-leaves, so that it runs less than once a history. They take some 10 MB."""
+"""The number of new objects between two runs of the garbage collector. It is more than one history
+leaves behind, so the collector runs less than once per history. That many objects take about 10
+MB."""
 
 WORKLOADS: dict[str, type[Workload]] = {
     "mixed": Workload,
@@ -100,7 +101,8 @@ WORKLOADS: dict[str, type[Workload]] = {
     "objects": ObjectWorkload,
     "replicas": ReplicaWorkload,
 }
-"""The workloads by name. Each simulates one kind of use, and is described in its module."""
+"""The workloads by name. Each workload simulates one kind of use, and is described in its
+module."""
 
 
 @contextmanager
@@ -132,7 +134,8 @@ class History:
 
 
 class Simulation:
-    """Runs one history. Call ``run`` for all of it, or the methods of its phases one by one."""
+    """Runs one history. Call ``run`` for the whole history, or the methods of its phases one by
+    one."""
 
     def __init__(
         self,
@@ -185,7 +188,8 @@ class Simulation:
         self._store_checks = seed
 
     def _add_hosts(self, number: int) -> None:
-        """Add the first hosts. The first one has the oldest version, which all others can join."""
+        """Add the first hosts. The very first host gets the oldest version, so that all other hosts
+        can join its swarm."""
         skew = self.faults.clock_skew_max_s
         old_format = self._rng.child("old-format").choice(range(1, FORMAT))
         for place in range(1, number + 1):
@@ -327,7 +331,8 @@ class Simulation:
         ]
 
     def _all_have_version(self, version: int, store: Store) -> bool:
-        """Return whether every manager has ``version``, except those removed while isolated."""
+        """Return whether every manager has ``version``, except for managers that were removed while
+        they were isolated."""
         members = [host for host in self.world.managers() if store.node(host.node_id) is not None]
         machines = [host.machine for host in members if host.machine is not None]
         return all(machine.store.version >= version for machine in machines)
@@ -560,7 +565,7 @@ class Simulation:
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         kind: type = type(effect)
-        if type(effect) is SendTo:  # most effects are
+        if type(effect) is SendTo:  # the most common effect
             kind = type(effect.message)
             if kind is RaftPacket:
                 kind = type(effect.message.message)

@@ -145,7 +145,8 @@ class World:
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
         self.checks_node_ids = False
-        """Whether a message for one node is refused by another that has its address, as in TLS."""
+        """Whether a message for one node is refused by another node that has taken over its
+        address, as in TLS."""
         self.log_entries = 0
         """A new swarm compacts its log after this many entries. 0 keeps the value of its spec."""
         self.records = records
@@ -172,7 +173,7 @@ class World:
 
     @property
     def pace(self) -> float:
-        """The length of a tick, relative to the usual one."""
+        """The length of a tick, relative to the default length."""
         return self.tick_s / TICK_S
 
     # -- time -------------------------------------------------------------------------------
@@ -193,7 +194,7 @@ class World:
     def run_until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Run until ``condition`` holds, for at most ``seconds``; return whether it does.
 
-        It is checked after every event.
+        The condition is checked after every event.
         """
         end = self.now + seconds
         while not condition():
@@ -303,7 +304,7 @@ class World:
             self.entered(host, role)
             self._start(host, record)
         elif isinstance(reply.error, PermissionDenied):
-            host.incarnation += 1  # its node was removed meanwhile: the next request is a new one
+            host.incarnation += 1  # the host's node was removed, so its next request needs a new id
         done(reply, reply.error)
 
     def start(self, host: SimulatedHost) -> None:
@@ -380,7 +381,7 @@ class World:
     tell = send_input  # the name in earlier releases
 
     def kill_task(self, host: SimulatedHost, task_id: str) -> bool:
-        """End a running task from outside; return whether there was one."""
+        """End a running task from outside; return whether the task was running."""
         delayed = host.executor.kill(task_id) if host.executor is not None else None
         if delayed is None:
             return False
@@ -451,7 +452,7 @@ class World:
         for effect in effects:
             for observer in self.observers:
                 observer(self.now, host, effect)
-            if type(effect) is SendTo:  # most effects are
+            if type(effect) is SendTo:  # the most common effect
                 self._transmit(host, effect.addr, effect.message, effect.node_id)
             elif type(effect) not in PASSIVE_EFFECTS:
                 self._perform(host, effect)
@@ -463,7 +464,8 @@ class World:
             self._schedule_wake(host, due)
 
     def _schedule_wake(self, host: SimulatedHost, due: float | None) -> None:
-        """Wake the host's node when its clock shows ``due``, unless it wakes before."""
+        """Wake the host's node when its clock shows ``due``, unless an earlier wake-up is already
+        scheduled."""
         if due is None:
             host.wake_at = None
             return

@@ -38,7 +38,7 @@ from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 SERVICES_MAX = 4
-REPLICAS_MAX = 12  # more than the nodes of a usual history
+REPLICAS_MAX = 12  # more than the number of nodes in a typical history
 NETWORK = "small"
 
 

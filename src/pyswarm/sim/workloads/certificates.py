@@ -7,14 +7,15 @@ chooses between two kinds of history:
   authority. Rotations are replaced or cancelled midway, while nodes crash, flap, change roles, join
   and leave, and occasionally all restart at once.
 - A *year* (400 days) is about renewals: nodes are off for hours, days, and sometimes for longer
-  than their certificate lasts. No peer accepts those. The simulation leaves out the TLS exchange
-  that replaces an expired certificate, so they join again as new nodes.
+  than their certificate lasts. No peer accepts an expired certificate. The simulation leaves out
+  the TLS exchange that replaces an expired certificate, so such nodes join again as new nodes.
   Occasionally a root is replaced; its rotation waits for absent nodes. Ticks last half an hour or
   more, so that a year is not too long to simulate.
 
-This workload checks three rules: no root is dropped before all members have a certificate of the
-next, as they would no longer trust each other; every node that can renew its certificate does; and
-in the end all nodes trust one root, and have a certificate of it with their current role.
+This workload checks three rules. No root is dropped before all members have a certificate from the
+next root, as they would no longer trust each other. Every node that can renew its certificate does
+so. In the end, all nodes trust a single root, and each has a certificate from that root with its
+current role.
 """
 
 from __future__ import annotations
@@ -47,18 +48,19 @@ YEAR_SHARE = 0.25  # share of the histories that last a year; each takes as long
 DAY_S = 86_400.0
 YEAR_S = 400 * DAY_S
 YEAR_TICKS_S = (1800.0, 1800.0, 7200.0)
-"""Long ticks make a year quick to simulate, but an election takes a dozen of them: up to a day."""
+"""Long ticks make a year quick to simulate, but an election takes a dozen ticks: up to a day."""
 
 ABSENCES_S = (0.3 * DAY_S, 3 * DAY_S, 10 * DAY_S, 30 * DAY_S, 30 * DAY_S, 150 * DAY_S)
-"""The longest absences of a worker; the last may be longer than a certificate's lifetime."""
+"""The possible upper limits of a worker's absence. The last value may exceed a certificate's
+lifetime."""
 
 MANAGER_ABSENCE_S = 10 * DAY_S
 LEADER_SKIP_SHARE = 0.9
-"""The fraction of the leader's absences that are skipped. Without a leader all agents look for one
-every few seconds, and days of that are slow to simulate."""
+"""The fraction of the leader's absences that are skipped. Without a leader all agents search for a
+leader every few seconds, and days of that are slow to simulate."""
 
 REJOIN_AFTER_S = 600.0  # how long a node with an expired certificate retries before it joins again
-RESTART_S = 2.0  # how long a host takes to start again when all of them restart
+RESTART_S = 2.0  # how long a host takes to start again when all hosts restart
 
 RENEWAL_TIMEOUT_S = 12.0
 """How long a node that can renew its certificate may take, in seconds at the usual pace: two
@@ -66,9 +68,11 @@ elections and a new session. The longest pause after failures is added."""
 
 
 class CertificateWorkload(MemberWorkload):
-    """Root rotations or renewals, ``every_s`` seconds apart (at the world's pace)."""
+    """Requests that cause root rotations or renewals, ``every_s`` seconds apart on average (scaled
+    by the world's ``pace``)."""
 
     years = YEAR_SHARE
+    """The fraction of histories that last a year."""
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
@@ -97,8 +101,8 @@ class CertificateWorkload(MemberWorkload):
         self._expiry_violations: list[Violation] = []
         self.expired: int = 0  # hosts that were off for longer than their certificate lasted
         self._due: dict[str, float] = {}
-        """For each host, the time since which its certificate is due for renewal and nothing
-        prevents that."""
+        """For each host, the time since which its certificate has been due for renewal, with
+        nothing to prevent the renewal."""
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         kinds = (self._create, self._label, self._role, self._begin_rotation, self._join)

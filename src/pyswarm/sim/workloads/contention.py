@@ -1,8 +1,8 @@
 """Services, jobs and gangs compete for the CPUs of a full swarm.
 
-A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="contention"``). Meanwhile
-they crash, are updated to other sizes, and are rebalanced. :mod:`pyswarm.invariants.contention` has
-the rules.
+A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="contention"``). Meanwhile,
+the services crash, are updated to other sizes, and are rebalanced.
+:mod:`pyswarm.invariants.contention` has the rules.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from pyswarm.store import Commit, Store
 SERVICES_MAX = 9
 REPLICAS_MAX = 8
 CRASHES = ("exit", "1", "0.1")
-CPUS = (1, 1, 2, 3, 4, 100)  # a node has four
+CPUS = (1, 1, 2, 3, 4, 100)  # a node has four CPUs
 
 
 class ContentionWorkload(PolicyWorkload):

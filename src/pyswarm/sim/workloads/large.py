@@ -44,7 +44,8 @@ class LargeWorkload(LifecycleWorkload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 2.0) -> None:
         super().__init__(world, rng, every_s=every_s)
-        # In some histories the requests share a turn; in the others only their consequences do.
+        # In some histories the requests share a turn; in other histories, only their consequences
+        # share a turn.
         self._pause_s = rng.child("pause").choice((0.0, 0.1))
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:

@@ -1,9 +1,9 @@
 """Random service life cycles: failing updates, rotations, drains and secrets.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="life"``);
-:mod:`pyswarm.invariants.tasks` has the rules that only it tests. Some specs cannot run (their
-programs fail at once). When the faults end these are repaired, as a user would, so that every
-service can converge.
+:mod:`pyswarm.invariants.tasks` has the rules that only this workload tests. Some specs cannot run
+(their programs fail at once). When the faults end these specs are repaired, as a user would repair
+them, so that every service can converge.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from pyswarm.sim.workloads.services import (
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
-PAYLOADS_MAX = 5  # secrets, and as many configs
+PAYLOADS_MAX = 5  # the maximum number of secrets, and of configs
 BAD_SHARE = 0.3  # the share of updates that give a service a failing program
 
 
@@ -140,7 +140,8 @@ class LifecycleWorkload(Workload):
         return None if service is None else forced_update(service)
 
     def _rotate(self, store: Store) -> Any:
-        """Replace a service's secrets and configs by others, or by none."""
+        """Replace a service's secrets and configs with randomly chosen ones; sometimes the secrets
+        are removed instead."""
         service = self._service(store)
         secrets, configs = list(store.secrets()), list(store.configs())
         if service is None or service.spec.task.container is None or not secrets or not configs:

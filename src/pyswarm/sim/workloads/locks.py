@@ -59,11 +59,12 @@ class _Caller:
 
 
 class LocksWorkload(Workload):
-    """Random actions of such callers, ``every_s`` seconds apart on average."""
+    """Random actions of lock callers, ``every_s`` seconds apart on average."""
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
-        """Return the usual faults, but no older versions, with which locks are refused."""
+        """Return the usual faults, but without older versions, because a swarm with older managers
+        refuses locks."""
         return Setting(faults=attrs.evolve(Faults.drawn(rng), old=0.0))
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.4) -> None:
@@ -92,7 +93,8 @@ class LocksWorkload(Workload):
                         self._learn(caller, change.new)
 
     def _learn(self, caller: _Caller, lock: Lock) -> None:
-        """Let a caller enter its block, if ``lock`` says that it is the holder."""
+        """Let a caller enter its critical section, if ``lock`` shows that the caller is the
+        holder."""
         now = self._world.now
         if caller.token or not lock.token or not caller.is_alive(now):
             return

@@ -1,10 +1,10 @@
 """Random changes of membership: joins, leaves, promotions, removals, and unstable nodes.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="members"``). Two services
-keep tasks moving; all other requests are about nodes. Some joining hosts die before they begin
-(their node is in the store and never seen), some leave while they lead, several are promoted and
-demoted in one turn. When the faults end, lost nodes are cleaned up as documented: demote, then
-remove.
+keep tasks moving; all other requests are about nodes. Some joining hosts die before they start
+(their node is in the store but never connects), some managers leave while they lead, and several
+nodes are promoted and demoted in one turn. When the faults end, lost nodes are cleaned up as
+documented: demote, then remove.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 HOSTS_MAX = 12  # hosts of one history, including those that have left
-MEMBERS_MIN = 4  # nobody leaves a swarm that would be smaller
+MEMBERS_MIN = 4  # no node leaves if the swarm would become smaller than this
 FLAPS_S = (0.5, 4.0, 25.0)
-"""How long a flapping node is down: unnoticed, for a heartbeat or two, or long enough to lose its
-tasks."""
+"""The possible limits of a flapping node's downtime: short enough to go unnoticed, a heartbeat or
+two, or long enough for the node to lose its tasks."""
 
 POLL_S = 0.25  # the interval at which a leaving host checks whether it has left the Raft group
 ASK_AGAIN_S = 2.0  # the interval between two tries to leave
-FORGED = "forged"  # the config that is requested by nodes without the right to it
+FORGED = "forged"  # the name of the config that unauthorized nodes try to create
 
 
 class MemberWorkload(Workload):
@@ -291,8 +291,8 @@ class MemberWorkload(Workload):
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair the membership as users would; return whether anything was wrong.
 
-        Afterwards there are enough managers, every node takes tasks, and nodes that never came,
-        have left or cannot find a manager are demoted and removed.
+        Afterwards there are enough managers, every node takes tasks, and nodes that never
+        connected, have left or cannot find a manager are demoted and removed.
         """
         if any(self._world.hosts[name].identity is None for name in self._waiting):
             return True  # a host still asks to join

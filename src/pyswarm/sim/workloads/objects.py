@@ -1,8 +1,9 @@
 """Transactions on objects of an application's kind, and a watcher that moves between managers.
 
-Each transaction moves an amount between two accounts, or opens or closes an empty one, so the sum
-of all balances is zero at every version. The watcher is the application's own code. It follows
-whichever manager is up from its last bookmark, and now and then loses that, as after a restore.
+Each transaction moves an amount between two accounts, or opens or closes an empty account, so the
+sum of all balances is zero at every version. The watcher is the application's own code. It follows
+whichever manager is up from its last bookmark, and now and then loses its bookmark, as after a
+restore.
 """
 
 from __future__ import annotations
@@ -103,7 +104,8 @@ class ObjectWorkload(Workload):
             self._lost.append(Violation("whole transactions", f"the balances add up to {total}"))
 
     def _read(self, store: Store) -> Iterator[str]:
-        """Read all changes up to the store's version; yield those that were missed or repeated."""
+        """Read all changes up to the store's version; yield a message for each change that was
+        missed or repeated."""
         while updates := self._cursor.take(store):
             has_gap = updates[0][0] == "list"
             if has_gap and self._bookmark is not None and self._bookmark[1] >= store.compacted:

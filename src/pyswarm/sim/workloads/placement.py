@@ -7,8 +7,9 @@ after they stop a task, and occasionally a user asks for a rebalance.
 
 The rules of this workload:
 
-- No task is placed beside one of a service that it excludes, or that excludes it.
-- When tasks of a slot fail one after another, each pause before the next one is longer.
+- No task is placed beside a task of a service that it excludes, or that excludes it.
+- When tasks of a slot fail one after another, each pause before the next task is longer than the
+  previous pause.
 - Where a drain starts successors first, and in a rebalance, no task is stopped before its successor
   runs.
 - A rebalance moves no more tasks of a service at once than its updates may replace.
@@ -204,7 +205,7 @@ class RestartDelaysGrow(CommitCheck):
 class SuccessorRunsFirst(CommitCheck):
     """No drain (if start-first) or rebalance stops a running task before its successor runs.
 
-    This holds once all managers know how to start successors first."""
+    This holds once all managers support starting successors first."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -273,7 +274,7 @@ class RebalanceRespectsParallelism(CommitCheck):
 
 
 class AntiAffinityHolds(CommitCheck):
-    """No task is placed beside one of a service that it excludes, or that excludes it."""
+    """No task is placed beside a task of a service that it excludes, or that excludes it."""
 
     def __init__(self) -> None:
         super().__init__()

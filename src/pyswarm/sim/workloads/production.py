@@ -3,8 +3,8 @@
 The file is deployed once, by one request. Then services are scaled and updated, and nodes drained,
 while machines crash. At the end every task must run; a service that finds no node is reported.
 
-The simulation leaves out what would only take time: pauses of updates, conditions of restarts,
-health, and the files, volumes and loggers of containers.
+The simulation leaves out what would only take time: update delays, restart conditions, health
+checks, and the files, volumes and log drivers of containers.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ PAYLOAD = Sealed(1, b"", b"simulated", 9, b"")
 
 @attrs.frozen
 class Production:
-    """A stack, and the labels of its nodes, which the simulated nodes get in turn."""
+    """A stack, and the label sets of its nodes, which are assigned to the simulated nodes
+    round-robin."""
 
     stack: Stack
     labels: tuple[Mapping[str, str], ...] = ()
@@ -67,7 +68,8 @@ class ProductionWorkload(Workload):
         return (self._first(store) or super()._next_request(host)) if store.has_swarm else None
 
     def _first(self, store: Store) -> Any:
-        """Return the first requests: for the nodes' labels, then for the deployment."""
+        """Return the next setup request, or None: first the nodes' labels are set, and then the
+        stack is deployed."""
         labels = self.production.labels
         for number, node in enumerate(store.nodes() if labels else ()):
             wanted = dict(labels[number % len(labels)])
@@ -103,7 +105,8 @@ class ProductionWorkload(Workload):
         return service_update(service, mode=Replicated(max(replicas, 0)))
 
     def _force(self, store: Store) -> Any:
-        """Replace a service's tasks, unless one finds no node: the update would never end."""
+        """Replace a service's tasks, unless a task finds no node, in which case the update would
+        never end."""
         service = self._service(store)
         if service is None or any(map(_is_unplaced, store.tasks_of_service(service.id))):
             return None

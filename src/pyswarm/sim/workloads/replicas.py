@@ -5,8 +5,9 @@ takes one step after another: a deployment that starts each new replica first, s
 new addresses, a changed ``managers``, a lost disk, a long outage. Clients write throughout.
 
 Each replica runs the real :class:`~pyswarm.node.formation.Formation` and the real node. The usual
-faults come on top. They can keep a stopping replica from handing over its vote, and the platform
-then brings that replica back with its disk. Without such faults that is a violation.
+faults occur in addition. They can keep a stopping replica from handing over its vote, and the
+platform then brings that replica back with its disk. Without such faults, a failed handover is a
+violation.
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
 
 REPLICAS_MAX = 7
-POLL_S = 0.1  # the interval at which the platform looks at its replicas
+POLL_S = 0.1  # the interval at which the platform polls its replicas
 SURVEY_EVERY_S = 0.5
 JOIN_S = 2.0  # how long a replica waits for the answer to its join request
 DNS_LAG_MAX_S = 4.0
-REMOVE_AFTER_S = 5.0  # shorter than in production, so that histories reach it
+REMOVE_AFTER_S = 5.0  # shorter than in production, so that it expires within a history
 OUTAGE_S = 25.0  # long enough for a replica to be declared down, and then removed
 # Allows for a stale DNS answer, a join and the leader's timeout, with some slack.
 REPLACED_WITHIN_S = 12.0
@@ -153,7 +154,8 @@ class ReplicaWorkload(Workload):
                 yield from _until(partial(_is_ready, host))
 
     def _surge(self, rng: Rng) -> Steps:
-        """Replace replicas by new ones without disks, each of which starts first."""
+        """Replace replicas with new replicas that have empty disks. Each new replica starts before
+        the old replica stops."""
         for old in self._shuffled(rng)[:3]:
             yield from _until(partial(_is_ready, self._add_replica()))
             yield from self._terminate([old])
@@ -180,7 +182,7 @@ class ReplicaWorkload(Workload):
 
     def _move_all(self, rng: Rng) -> Steps:
         """Stop all replicas at once, cleanly or not. They return at new addresses, or at each
-        other's."""
+        other's addresses."""
         hosts = self._shuffled(rng)
         if rng.chance(0.5):
             yield from self._stop(hosts)
@@ -188,7 +190,7 @@ class ReplicaWorkload(Workload):
         self._start_again(hosts, addrs if rng.chance(0.3) else [self._new_address() for _ in hosts])
 
     def _lose_disk(self, rng: Rng) -> Steps:
-        """Kill a replica. Its successor has the same name, or another one."""
+        """Kill a replica. Its successor has the same name, or a new name."""
         host = rng.choice(self._shuffled(rng))
         if rng.chance(0.5):
             self._world.wipe(host)
@@ -377,7 +379,7 @@ class ReplicaWorkload(Workload):
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is Halted and effect.reason == "stopped":
             self._stopped_at[host.node_id] = self._world.wall(host)
-        # It crashed while it was founding the swarm.
+        # The replica crashed while it was founding the swarm.
         elif type(effect) is Halted and not self._acknowledged:
             self._world.at(0.0, partial(self._world.wipe, host))
         elif type(effect) is Halted:
@@ -456,7 +458,8 @@ def _until(condition: Callable[[], bool]) -> Steps:
 
 
 def _is_ready(host: SimulatedHost) -> bool:
-    """Return whether the block of ``Cluster.form`` would have begun."""
+    """Return whether ``Cluster.form`` would have finished starting this replica, and entered the
+    user's ``with`` block."""
     machine = host.machine
     if machine is None or machine.manager is None or lacks_leader(machine):
         return False
@@ -475,5 +478,6 @@ def _own_state(host: SimulatedHost) -> PeerState:
 
 
 def _as_manager(host: SimulatedHost) -> Identity | None:
-    """Return a replica's identity. Its certificate is a manager's, also outside the Raft group."""
+    """Return a replica's identity. Its certificate has the manager role, even outside the Raft
+    group."""
     return host.identity and attrs.evolve(host.identity, role=Role.MANAGER)

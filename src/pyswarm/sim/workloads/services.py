@@ -1,6 +1,6 @@
 """Random requests for services, networks and nodes, in the forms that users choose.
 
-Each request goes to a random manager, and the next one does not depend on its answer. Confirmed
+Each request goes to a random manager, and the next request does not depend on its answer. Confirmed
 requests are remembered, so that a checker can look for them at the end.
 """
 
@@ -84,7 +84,7 @@ class Setting:
     spec: SwarmSpec = SwarmSpec()
     root: RootCAState | None = None
     faults: Faults | None = None
-    """The faults of every history. If this is None, they are drawn from its seed."""
+    """The faults of every history. If this is None, they are drawn from the history's seed."""
 
 
 def service_update(service: Service, **fields: Any) -> UpdateService:
@@ -135,7 +135,7 @@ class Workload:
         """(kind, id, version) of the objects that successful requests returned."""
         self.refused: dict[str, int] = {}  # how often each error code was the answer
         self.removed: dict[str, None] = {}
-        """Ids of the nodes whose removal was requested: they may be gone, or not."""
+        """Ids of the nodes whose removal was requested: they may or may not have been removed."""
         self._replaced: dict[tuple[str, int], None] = {}
         """(id, version) of the objects that an update has replaced."""
         self._lost: list[Violation] = []
@@ -225,7 +225,8 @@ class Workload:
         return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
-        """Return the functions that create requests; frequent ones are repeated."""
+        """Return the functions that create requests; a function is listed several times to make it
+        more likely."""
         return (
             self._create,
             self._create,
@@ -284,7 +285,7 @@ class Workload:
                         ),
                     ),
                     restart=RestartPolicy(delay=rng.choice((0.0, 0.5, 2.0))),
-                    networks=tuple(NetworkAttachmentConfig(one.id) for one in wanted),
+                    networks=tuple(NetworkAttachmentConfig(network.id) for network in wanted),
                     resources=ResourceRequirements(reservations=reserved),
                 ),
                 mode=mode,
@@ -370,7 +371,7 @@ class Workload:
         return node_update(node, desired_role=role) if allowed else None
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
-        """Return the ids of the voters that will stay; none without a leader."""
+        """Return the ids of the voters that will stay; an empty set if there is no leader."""
         leader = self._world.leader()
         if leader is None or leader.machine is None or leader.machine.manager is None:
             return frozenset()
@@ -389,7 +390,8 @@ class Workload:
         return RemoveNode(node.id, force=True)
 
     def _join(self, store: Store) -> Any:
-        """Add a host that asks to join until it is admitted. No manager sends this request."""
+        """Add a host that asks to join until it is admitted. The host sends the request itself, so
+        this returns None."""
         if self._joined < HOSTS_JOINING_MAX:
             self._joined += 1
             host = self._world.add_host(f"late-{self._joined}")

@@ -1,9 +1,9 @@
 """Repeated deployments of stacks, whose parts must be written together or not at all.
 
-Each deployment writes its number into the labels of every service, omits some services of the last
-one, exchanges the published ports of the others, and adds a new secret. So at any version of the
-store all services of a stack have the same number, whichever leaders failed or were isolated
-meanwhile.
+Each deployment writes its number into the labels of every service, omits some services of the
+previous deployment, exchanges the published ports of the remaining services, and adds a new secret.
+So at any version of the store all services of a stack have the same number, whichever leaders
+failed or were isolated meanwhile.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ from pyswarm.store import Store
 
 NAMES = ("blog", "shop")
 PORTS = {"blog": 8010, "shop": 8020}  # the first of the ports that a stack's services publish
-PARTS = ("db", "cache", "web")  # services of a stack; each starts after those before it
+# The services of a stack; each starts after the services listed before it.
+PARTS = ("db", "cache", "web")
 NUMBER = "deployment"  # the label with the number of the deployment
 
 

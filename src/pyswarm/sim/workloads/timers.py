@@ -1,7 +1,7 @@
 """Updates that pause for approval, and jobs on a schedule, while clocks are set forward and back.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="timers"``), with the rules
-that only it tests. When the faults end, the simulated user resumes paused updates.
+that only this workload tests. When the faults end, the simulated user resumes paused updates.
 """
 
 from __future__ import annotations
@@ -39,11 +39,12 @@ from pyswarm.sim.workloads.services import (
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
-CLOCK_SET_MAX_S = 90.0  # a clock is set forward by up to this, and back by up to half of it
+CLOCK_SET_MAX_S = 90.0  # a clock is set forward by up to this many seconds, or back by half as many
 
 
 class TimersWorkload(Workload):
-    """Random changes to such services and jobs, ``every_s`` seconds apart on average."""
+    """Random changes to services that pause for approval and to scheduled jobs, ``every_s`` seconds
+    apart on average."""
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
@@ -60,7 +61,8 @@ class TimersWorkload(Workload):
             return
         self._seen = commit.version
         self._violations += self._runs.count(commit)
-        if store.version == commit.version:  # otherwise the host has caught up with several at once
+        # Otherwise the host has applied several commits at once.
+        if store.version == commit.version:
             self._violations += check_approvals(store, commit)
             self._violations += check_overlaps(store, commit)
 
@@ -91,7 +93,8 @@ class TimersWorkload(Workload):
         return self._runs.overdue(store, self._world.wall(leader)) if leader is not None else []
 
     def _create_job(self, store: Store) -> Any:
-        """Create a job that is due every minute, and runs for a part of it or longer."""
+        """Create a job that is due every minute, and runs for a part of a minute or for longer than
+        a minute."""
         if store.count("service") >= SERVICES_MAX:
             return None
         self._name_count += 1
