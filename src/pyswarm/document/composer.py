@@ -1,7 +1,7 @@
 """Builds nodes from the events of a YAML parser, in one pass without recursion.
 
-It refuses duplicate keys, resolves aliases and merge keys, and counts the values that aliases add,
-so that a few lines cannot become millions of values.
+The composer refuses duplicate keys, resolves aliases and merge keys, and counts the values that
+aliases add, so that a few lines cannot become millions of values.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _OpenCollection:
     def __init__(self, node: SequenceNode | MappingNode, anchor: str | None, before: int) -> None:
         self.node = node
         self.anchor = anchor
-        self.before = before  # the number of values before it
+        self.before = before  # the number of values in the document before this collection
         self.key: ScalarNode | None = None
         self.merges: list[Any] | None = None
 
@@ -54,7 +54,8 @@ class Composer:
         self._note = note
         self.documents: list[Any] = []
         self._open: list[_OpenCollection] = []
-        self._anchors: dict[str, tuple[Any, int]] = {}  # each with the number of its values
+        # Anchor name -> its node and the node's number of values.
+        self._anchors: dict[str, tuple[Any, int]] = {}
         self._values = 0
         self._aliased = 0
 
@@ -62,7 +63,7 @@ class Composer:
         """Process all events and return the documents."""
         import yaml
 
-        takes = {
+        handlers = {
             yaml.ScalarEvent: self._scalar,
             yaml.AliasEvent: self._alias,
             yaml.SequenceStartEvent: self._start_list,
@@ -72,9 +73,9 @@ class Composer:
             yaml.DocumentStartEvent: self._start_document,
         }
         for event in events:
-            take = takes.get(event.__class__)
-            if take is not None:
-                take(event)
+            handler = handlers.get(event.__class__)
+            if handler is not None:
+                handler(event)
         return self.documents
 
     def _error(self, node: Any, problem: str, hint: str = "") -> InvalidArgument:
@@ -91,7 +92,7 @@ class Composer:
         self._anchors.clear()
 
     def _with_position(self, node: Any, event: Any) -> Any:
-        """Set the position of ``node`` to that of ``event``, and return ``node``."""
+        """Set the position of ``node`` to the position of ``event``, and return ``node``."""
         mark = event.start_mark
         node.file, node.line, node.column = self.file, mark.line + 1, mark.column + 1
         return node
@@ -158,18 +159,18 @@ class Composer:
         if isinstance(parent.node, SequenceNode):
             parent.node.append(node)
         elif parent.key is None:
-            self._name(parent, node)
+            self._set_key(parent, node)
         else:
             if parent.key == "<<" and parent.key.plain:
                 self._merge(parent, node)
             elif self._note is not None and isinstance(parent.node.get(parent.key), MappingNode):
-                if isinstance(node, MappingNode):  # to check both
+                if isinstance(node, MappingNode):  # merge the duplicates, so that both are checked
                     parent.node[parent.key].update(node)
             else:
                 parent.node[parent.key] = node
             parent.key = None
 
-    def _name(self, parent: _OpenCollection, key: Any) -> None:
+    def _set_key(self, parent: _OpenCollection, key: Any) -> None:
         if not isinstance(key, ScalarNode):
             raise self._error(key, "a list or mapping cannot be a key")
         if key in parent.node:

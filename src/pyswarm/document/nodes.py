@@ -1,8 +1,8 @@
 """The nodes of a document: strings, lists and dicts with their file, line and column.
 
 A scalar *is* its text in the file, so ``rack: 01`` and ``version: 1.10`` lose nothing where a
-string is expected. Its ``value`` is the one that YAML reads, by the rules of the Go library that
-Docker uses: ``0755`` and ``0x1F`` are numbers; ``22:22``, ``yes`` and dates are strings.
+string is expected. Its ``value`` is the typed value that YAML reads, by the rules of the Go library
+that Docker uses: ``0755`` and ``0x1F`` are numbers; ``22:22``, ``yes`` and dates are strings.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ DIGITS_MAX = 64  # the longest integer in any base: more digits need more than 6
 
 
 class ScalarNode(str):
-    """A scalar as it is written in its file. ``plain`` means that it has no quotes, so it may be of
-    another type."""
+    """A scalar as it is written in its file. ``plain`` means that it has no quotes, so YAML may
+    read it as a number, a boolean or null."""
 
     __slots__ = ("column", "file", "line", "plain", "tag")
 
@@ -56,7 +56,7 @@ class ScalarNode(str):
 
 
 class SequenceNode(list[Any]):
-    """A list of nodes; ``line`` is that of its key, if it has one."""
+    """A list of nodes; ``line`` is the line of the list's key, if it has a key."""
 
     __slots__ = ("column", "file", "line", "tag")
 

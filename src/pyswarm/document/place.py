@@ -2,8 +2,8 @@
 location.
 
 A :class:`Place` is a value with its path. The value is a node of a file, or plain data, which has
-no lines. A string is taken as it is in the file: ``01`` stays ``01``. ``fields`` reads a mapping by
-a table from keys to the functions that read their values.
+no line numbers. A string is taken as it is in the file: ``01`` stays ``01``. ``fields`` reads a
+mapping with a table that maps keys to the functions that read their values.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ class Place:
         return Place(value, self.file, f"{self.path}{step}" if self.path else step.lstrip("."))
 
     def fields(self, readers: Mapping[str, Callable[[Place], T]]) -> dict[str, T]:
-        """Read this mapping by ``readers``; other keys are errors."""
+        """Read each value of this mapping with the function for its key in ``readers``. A key that
+        is not in ``readers`` is an error."""
         if not isinstance(self.value, Mapping):
             raise self.wrong("a mapping")
         for key in self.value:
@@ -91,7 +92,7 @@ class Place:
         return [self._child(f"[{index}]", value) for index, value in enumerate(self.value)]
 
     def pairs(self) -> dict[str, Place]:
-        """Return the values of this mapping, with any keys."""
+        """Return the values of this mapping by key. Any non-empty string is accepted as a key."""
         if not isinstance(self.value, Mapping):
             raise self.wrong("a mapping")
         for key in self.value:
@@ -116,7 +117,7 @@ class Place:
         return tuple(place.text() for place in self.items())
 
     def labels(self) -> dict[str, str]:
-        """Return strings by key; they may be empty."""
+        """Read a mapping of strings. The values may be empty."""
         pairs = self.pairs().items()
         return {key: "" if at.is_null or at.value == "" else at.text() for key, at in pairs}
 
@@ -128,7 +129,8 @@ class Place:
         return lowered
 
     def flag(self) -> bool:
-        """Return a boolean; YAML's older words for it are accepted, as in Docker."""
+        """Return a boolean; YAML 1.1's words such as ``yes`` and ``off`` are accepted, as in
+        Docker."""
         word = str(self.value).lower()
         if word not in FLAGS:
             raise self.wrong("true or false")
@@ -152,7 +154,8 @@ class Place:
         return int(value)
 
     def parse(self, parse: Callable[[object], T]) -> T:
-        """Convert :attr:`plain` by ``parse``, and add the place to its errors."""
+        """Convert :attr:`plain` by ``parse``, and add this value's location to the errors that it
+        raises."""
         try:
             return parse(self.plain)
         except InvalidArgument as error:

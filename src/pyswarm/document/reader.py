@@ -14,7 +14,8 @@ from pyswarm.document.composer import Composer, Note, refusal
 from pyswarm.document.tabs import tab_loader
 from pyswarm.errors import InvalidArgument
 
-SIZE_MAX = 32 << 20  # bytes: a plan of 10,000 nodes has 3 MB, the longest stacks 3,000 lines
+# In bytes; a plan of 10,000 nodes has 3 MB, and long stack files have 3,000 lines.
+SIZE_MAX = 32 << 20
 
 # The encoding of a file by its first bytes: a byte order mark, or the position of zeros (YAML 1.2,
 # 5.2).
@@ -58,10 +59,11 @@ def read_document(text: str | bytes, file: str) -> Any:
 def read_documents(
     text: str | bytes, file: str, tags: Collection[str] = (), note: Note | None = None
 ) -> list[Any]:
-    """Parse all documents of a file, without empty ones.
+    """Parse all documents of a file, leaving out empty documents.
 
-    Nodes with one of ``tags`` have it as their ``tag``; other tags than YAML's own are refused.
-    ``note`` is called with the error of each duplicate key; without ``note``, the error is raised.
+    Nodes with one of ``tags`` have it as their ``tag``; any other tag that is not a standard YAML
+    tag is refused. ``note`` is called with the error of each duplicate key; without ``note``, the
+    error is raised.
     """
     import yaml
 
@@ -96,7 +98,7 @@ def _malformed(error: Any, text: str, file: str) -> InvalidArgument:
     problem = error.problem or str(error)
     if error.context and error.context_mark and mark and error.context_mark.line != mark.line:
         problem += f", {error.context} that begins on line {error.context_mark.line + 1}"
-        # A missing space after a key joins its line with the next, where the parser reports it.
+    # A missing space after a key joins its line with the next, where the parser reports it.
     near = "\n".join(text.splitlines()[max(mark.line - 1, 0) : mark.line + 1]) if mark else ""
     seen = f"{near}\n{problem}"
     hint = next((HINTS[part] for part in HINTS if re.search(part, seen, re.MULTILINE)), "")
@@ -104,7 +106,8 @@ def _malformed(error: Any, text: str, file: str) -> InvalidArgument:
 
 
 def decode(text: str | bytes, file: str) -> str:
-    """Decode a file by its byte order mark; without one, as UTF-8."""
+    """Decode a file by its byte order mark, or by the pattern of zeros in its first bytes; the
+    default is UTF-8."""
     if len(text) > SIZE_MAX:
         raise refusal(file, 0, f"larger than {SIZE_MAX >> 20} MiB")
     if isinstance(text, bytes):
@@ -116,17 +119,17 @@ def decode(text: str | bytes, file: str) -> str:
             line = data.count(b"\n", 0, error.start) + 1
             problem = f"not {encoding.upper()}: byte {data[error.start]:#04x}"
             raise refusal(file, line, problem, "save the file as UTF-8") from None
-    if "\ufeff" in text:  # a byte order mark, which joined files also have in the middle
+    if "\ufeff" in text:  # a byte order mark; concatenated files have them in the middle too
         text = re.sub("^\ufeff", "", text, flags=re.MULTILINE)
     if (wrong := FORBIDDEN.search(text)) is not None:
         line = text.count("\n", 0, wrong.start()) + 1
         raise refusal(file, line, f"character U+{ord(wrong[0]):04X} is not allowed in a text file")
     if text.lstrip()[:1] in ("{", "[") and "\\u" in text:
-        text = ESCAPE.sub(_joined, text)
+        text = ESCAPE.sub(_join_surrogates, text)
     return text
 
 
-def _joined(escape: re.Match[str]) -> str:
+def _join_surrogates(escape: re.Match[str]) -> str:
     if escape[1] is None:
         return escape[0]
     return chr(0x10000 + ((int(escape[1], 16) & 0x3FF) << 10) + (int(escape[2], 16) & 0x3FF))

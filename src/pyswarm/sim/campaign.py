@@ -98,7 +98,7 @@ def run(
             digest.update(history.digest.encode())
             virtual_s += history.virtual_s
             settled.append(history.settled_s)
-            _add(faults, history.faults)
+            _add_counts(faults, history.faults)
             violations.extend(
                 {"seed": history.seed, "invariant": violation.invariant, "message": str(violation)}
                 for violation in history.violations
@@ -118,6 +118,6 @@ def run(
     }
 
 
-def _add(sums: dict[str, int], more: Mapping[str, int]) -> None:
+def _add_counts(sums: dict[str, int], more: Mapping[str, int]) -> None:
     for kind, number in more.items():
         sums[kind] = sums.get(kind, 0) + number

@@ -28,7 +28,7 @@ class Shrinker:
         self.tries: int = 1
         self.history: History = play(plan, seed)
         assert self.history.violations, "there is nothing to find"
-        self._wanted = self.history.violations[0].invariant
+        self._invariant = self.history.violations[0].invariant
         self.plan: Plan = attrs.evolve(
             plan, only=(*(plan.only or CONSTANT), *self.history.decisions)
         )
@@ -42,28 +42,28 @@ class Shrinker:
         self._shorten()
         return self.plan
 
-    def _fails(self, plan: Plan) -> bool:
+    def _keep_if_failing(self, plan: Plan) -> bool:
         """Keep ``plan`` if its history breaks the invariant too; return whether it does."""
         self.tries += 1
         history = self._play(plan, self._seed)
-        if not any(violation.invariant == self._wanted for violation in history.violations):
+        if not any(violation.invariant == self._invariant for violation in history.violations):
             return False
         self.plan, self.history = plan, history
         return True
 
     def _shorten(self) -> None:
         for part in (0.5, 0.8):
-            while self.plan.seconds > 1 and self._fails(
+            while self.plan.seconds > 1 and self._keep_if_failing(
                 attrs.evolve(self.plan, seconds=round(part * self.plan.seconds, 1))
             ):
                 pass
 
     def _remove_hosts(self) -> None:
         for workers in range(self.plan.workers):
-            if self._fails(attrs.evolve(self.plan, workers=workers)):
+            if self._keep_if_failing(attrs.evolve(self.plan, workers=workers)):
                 break
         for managers in range(1, self.plan.managers):
-            if self._fails(attrs.evolve(self.plan, managers=managers)):
+            if self._keep_if_failing(attrs.evolve(self.plan, managers=managers)):
                 break
 
     def _leave_out(self) -> None:
@@ -73,7 +73,7 @@ class Shrinker:
             start = 0
             while start < len(only):
                 remaining = (*only[:start], *only[start + size :])
-                if self._fails(attrs.evolve(self.plan, only=remaining)):
+                if self._keep_if_failing(attrs.evolve(self.plan, only=remaining)):
                     only = remaining
                 else:
                     start += size

@@ -178,7 +178,7 @@ class Simulation:
         self._trace = trace
         self._texts: dict[int, tuple[object, str]] = {}
         self._digest = hashlib.sha256()
-        self._calm = True
+        self._are_faults_off = True
         self.world.observers.append(self._observe)
         self.workload.faults = self.faults
         if not self.workload.starts_hosts:
@@ -247,21 +247,21 @@ class Simulation:
 
     def suffer(self, seconds: float) -> None:
         """Run requests and faults for ``seconds``."""
-        self._calm = False
+        self._are_faults_off = False
         self.workload.start()
         faults = self.faults
-        self._every(faults.crash_every_s, "crash", self._crash_one)
-        self._every(faults.partition_every_s, "partition", self._partition)
-        self._every(faults.kill_every_s, "kill", self._kill_one)
-        self._every(faults.disk_full_every_s, "full-disk", self._fill_disks)
+        self._repeat_fault(faults.crash_every_s, "crash", self._crash_one)
+        self._repeat_fault(faults.partition_every_s, "partition", self._partition)
+        self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
+        self._repeat_fault(faults.disk_full_every_s, "full-disk", self._fill_disks)
         if faults.old:
-            self._every(faults.upgrade_every_s, "upgrade", self._upgrade_one)
+            self._repeat_fault(faults.upgrade_every_s, "upgrade", self._upgrade_one)
         self._check_store()
         self.world.run(seconds)
 
     def heal(self) -> None:
         """End the faults, and start every node that is down."""
-        self._calm = True
+        self._are_faults_off = True
         self.workload.stop()
         world = self.world
         world.network.heal()
@@ -445,12 +445,12 @@ class Simulation:
 
     # -- faults -----------------------------------------------------------------------------
 
-    def _every(self, mean_s: float, kind: str, act: Callable[[], None]) -> None:
+    def _repeat_fault(self, mean_s: float, kind: str, act: Callable[[], None]) -> None:
         """Repeat ``act`` every ``mean_s`` seconds on average, until the faults end."""
         decisions, times = self.world.decisions, self._rng.child(f"when {kind}")
 
         def fire() -> None:
-            if not self._calm:
+            if not self._are_faults_off:
                 rng = decisions.take(kind)
                 if rng is not None:
                     self._rng = rng
@@ -467,12 +467,12 @@ class Simulation:
             return
         host = self._rng.choice(hosts)
         self._count("crashes")
-        self._note(f"crash {host.name}")
+        self._trace_event(f"crash {host.name}")
         self.world.crash(host)
 
         def start() -> None:
             if not host.is_up and host.disk.record is not None:  # it may have left meanwhile
-                self._note(f"start {host.name}")
+                self._trace_event(f"start {host.name}")
                 self.world.start(host)
 
         longest = self.faults.down_max_s * self.world.pace
@@ -486,7 +486,7 @@ class Simulation:
     def _upgrade(self, host: SimulatedHost) -> None:
         """Restart a node as the current version."""
         self._count("upgrades")
-        self._note(f"upgrade {host.name}")
+        self._trace_event(f"upgrade {host.name}")
         self.world.crash(host)
         host.format = FORMAT
         self.world.start(host)
@@ -500,7 +500,7 @@ class Simulation:
         size = 1 + self._rng.below(max(1, len(names) // 2))
         one_side, other_side = names[:size], names[size:]
         self._count("partitions")
-        self._note(f"partition {' '.join(one_side)}")
+        self._trace_event(f"partition {' '.join(one_side)}")
         if self._rng.chance(self.faults.one_way):
             for side_host in one_side:
                 for other in other_side:
@@ -533,11 +533,11 @@ class Simulation:
 
     def _fill(self, host: SimulatedHost) -> None:
         def make_room() -> None:
-            self._note(f"room {host.name}")
+            self._trace_event(f"room {host.name}")
             host.disk.is_full = False
 
         self._count("disks filled")
-        self._note(f"full {host.name}")
+        self._trace_event(f"full {host.name}")
         host.disk.is_full = True
         self.world.at(self.faults.disk_full_max_s * self._rng.random(), make_room)
 
@@ -556,7 +556,7 @@ class Simulation:
             if self._store_checks % REBUILD_CHECK_EVERY == 0:
                 self._check_rebuilt_reconcilers(leader)
         self._check_workload()
-        if not self._calm:
+        if not self._are_faults_off:
             self.world.at(STORE_CHECK_S * self.world.pace, self._check_store)
 
     def _check_workload(self) -> None:
@@ -573,9 +573,9 @@ class Simulation:
             if effect.restored:
                 self._count("snapshots received")
             if effect.commit is not None:
-                self._note(f"{host.name} commit {self._text_of(effect.commit)}")
+                self._trace_event(f"{host.name} commit {self._text_of(effect.commit)}")
         elif type(effect) is Observed:
-            self._note(f"{host.name} {effect.event} {effect.fields.get('term', '')}")
+            self._trace_event(f"{host.name} {effect.event} {effect.fields.get('term', '')}")
             if effect.event == "turn.failed":
                 self._violated(Violation("turns", f"{host.name}: {effect.fields['error']}"))
         elif type(effect) is TrafficChanged or type(effect) is NetworksChanged:
@@ -595,7 +595,7 @@ class Simulation:
             self._texts[commit.version] = because, text
         return text
 
-    def _note(self, line: str) -> None:
+    def _trace_event(self, line: str) -> None:
         text = f"{self.world.now:12.6f} {line}"
         self._digest.update(text.encode())
         if self._trace is not None:
@@ -604,4 +604,4 @@ class Simulation:
     def _violated(self, violation: Violation) -> None:
         if len(self.violations) < VIOLATIONS_MAX and violation not in self.violations:
             self.violations.append(violation)
-            self._note(f"VIOLATION {violation}")
+            self._trace_event(f"VIOLATION {violation}")

@@ -1,8 +1,8 @@
 """Swarm's templates: the syntax of Go's text/template, parsed here and run in jinja2's sandbox.
 
 Read in this order: ``lexer`` and ``parser`` (from text to the tree in ``syntax``), ``values``,
-``functions`` and ``formats`` (the data and functions of a template), ``translate`` (from our tree
-to jinja2's), ``engine`` (runs templates within limits) and ``task`` (the placeholders of a
+``functions`` and ``formats`` (the data and functions of a template), ``translate`` (from that tree
+to a jinja2 tree), ``engine`` (runs templates within limits) and ``task`` (the placeholders of a
 service). :func:`expand` can be used alone. Importing this package does not load jinja2.
 """
 

@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from jinja2 import Environment, Template
 
 STEPS_MAX = 20_000
-"""The maximum number of steps that one expansion may take. They last some hundredths of a
-second."""
-WORK_MAX = 4 * OUTPUT_MAX  # characters that all steps together may create
+"""The maximum number of steps that one expansion may take. That many steps take a few hundredths of
+a second."""
+WORK_MAX = 4 * OUTPUT_MAX  # the most characters that all steps together may create
 CACHED_TEXT_MAX = 4096
-CACHE_MAX = 512  # cached templates. The fields of services use the same few repeatedly.
+CACHE_MAX = 512  # the most cached templates; services reuse the same few templates
 NAME = "expansion"  # the name of every template in Swarm's error messages
 Lookup = Callable[[str], str]
 """A custom function from string to string. It reports errors as :class:`Failure`."""
@@ -63,23 +63,23 @@ def expand(
     """
     if "{{" not in text:
         return text
-    extra = {name: _for_strings(function) for name, function in (functions or {}).items()}
+    extra = {name: _with_string_argument(function) for name, function in (functions or {}).items()}
     extra.update(converters or {})
-    read = _kept if len(text) <= CACHED_TEXT_MAX and not extra else _read
+    read = _compile_cached if len(text) <= CACHED_TEXT_MAX and not extra else _compile
     return _Run(read(text, tuple(extra)), data, extra).output()
 
 
-def _for_strings(function: Lookup) -> Callable[[object], str]:
+def _with_string_argument(function: Lookup) -> Callable[[object], str]:
     return lambda value: function(text_of(value))
 
 
 def check(text: str, *, functions: Sequence[str] = ()) -> None:
     """Raise :class:`TemplateError` if a template is malformed, whatever its data."""
     if "{{" in text:
-        _read(text, tuple(functions))
+        _compile(text, tuple(functions))
 
 
-def _read(text: str, extra: tuple[str, ...] = ()) -> Program:
+def _compile(text: str, extra: tuple[str, ...] = ()) -> Program:
     from pyswarm.templating.parser import Parser
     from pyswarm.templating.translate import Translator
 
@@ -92,7 +92,7 @@ def _read(text: str, extra: tuple[str, ...] = ()) -> Program:
     return Program(text, template, translator.sites)
 
 
-_kept = lru_cache(CACHE_MAX)(_read)
+_compile_cached = lru_cache(CACHE_MAX)(_compile)
 
 
 @cache
@@ -106,7 +106,7 @@ def _environment() -> Environment:
 
 
 class _Run:
-    """One expansion. Its methods are all that the translated template can call."""
+    """One expansion. The translated template can call nothing but the methods of this class."""
 
     def __init__(
         self, program: Program, data: object, extra: Mapping[str, Callable[[object], str]]
@@ -171,7 +171,8 @@ class _Run:
         return value
 
     def call(self, site: int, whole: int, *args: object) -> object:
-        """Call the function that is named at ``site``; ``whole`` is the site of the command."""
+        """Call the function that is named at ``site``; ``whole`` is the site of the whole command.
+        Sites are explained in ``translate``."""
         name = self._program.sites[site][1]
         function, least, maximum = BUILTINS.get(name) or (self._extra[name], 1, 1)
         if not least <= len(args) <= maximum:
@@ -186,7 +187,8 @@ class _Run:
         return value
 
     def each(self, site: int, value: object, dot: int, *cells: int) -> Iterator[None]:
-        """Iterate over a value, and set the dot and the variables before each iteration."""
+        """Iterate over a value, and set the value of ``.`` and the loop variables before each
+        iteration."""
         match value:
             case None:
                 return
@@ -208,7 +210,7 @@ class _Run:
             yield
 
     def fail(self, site: int, message: str) -> NoReturn:
-        """Raise an error with the place in the template."""
+        """Raise an error with its position in the template."""
         position, text = self._program.sites[site]
         line, column = line_and_column(self._program.text, position)
         where = f'template: {NAME}:{line}:{column}: executing "{NAME}" at <{text}>'

@@ -1,4 +1,4 @@
-"""The error of a template, with its place."""
+"""The error of a template, with its position in the template."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pyswarm.errors import InvalidArgument
 class TemplateError(InvalidArgument):
     """A template is malformed or cannot be expanded. The messages are Go's.
 
-    ``line`` counts from 1. ``column`` is the number of bytes before the place in its line, as in
-    Go. Both are 0 for errors without a place (a limit on output or work).
+    ``line`` counts from 1. ``column`` is the number of bytes before the error's position in its
+    line, as in Go. Both are 0 for errors without a position (a limit on output or work).
     """
 
     def __init__(self, message: str, *, line: int = 0, column: int = 0, hint: str = "") -> None:
@@ -20,7 +20,7 @@ class TemplateError(InvalidArgument):
         self.column = column
 
     def within(self, what: str) -> TemplateError:
-        """Return the same error, prefixed with the text in which it occurred."""
+        """Return the same error, with ``what``, a description of where it occurred, as a prefix."""
         return TemplateError(
             f"{what}: {self.message}", line=self.line, column=self.column, hint=self.hint
         )

@@ -15,8 +15,8 @@ from pyswarm.templating.values import Failure, show_nested, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less
 OUTPUT_MAX = 1 << 20
-"""The maximum number of characters in a string or output: a config and a secret of the maximum
-size."""
+"""The maximum number of characters in a string or in a template's output. It is enough for a config
+and a secret of the maximum size."""
 
 _DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
 
@@ -24,39 +24,41 @@ _DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
 def sprintf(form: str, values: Sequence[object]) -> str:
     """Format ``values`` by ``form``. Raises :class:`Failure` if the output is too long."""
     parts: list[str] = []
-    taken = end = size = 0
+    used_count = end = size = 0
     for match in _DIRECTIVE.finditer(form):
         parts.append(form[end : match.start()])
         end = match.end()
-        text, taken = _one(match, values, taken)
+        text, used_count = _format_directive(match, values, used_count)
         parts.append(text)
         size += len(text)
         if size > OUTPUT_MAX:
             raise Failure("too much output")
     parts.append(form[end:])
-    if taken < len(values):
+    if used_count < len(values):
         extra = ", ".join(
-            "<nil>" if v is None else f"{type_of(v)}={show_nested(v)}" for v in values[taken:]
+            "<nil>" if v is None else f"{type_of(v)}={show_nested(v)}" for v in values[used_count:]
         )
         parts.append(f"%!(EXTRA {extra})")
     return "".join(parts)
 
 
-def _one(match: re.Match[str], values: Sequence[object], taken: int) -> tuple[str, int]:
-    """Format one directive; returns the text and the number of values used so far."""
+def _format_directive(
+    match: re.Match[str], values: Sequence[object], used_count: int
+) -> tuple[str, int]:
+    """Format one directive. Return the text and the number of values used so far."""
     flags, width, precision, verb = match.groups()
     if verb is None:
-        return "%!(NOVERB)", taken
+        return "%!(NOVERB)", used_count
     if verb == "%":
-        return "%", taken
+        return "%", used_count
     problem = ""
     numbers: list[int | None] = []
     dotted = "." in match.group()[len(flags) :].split(verb)[0]
     for text, bad in ((width, "WIDTH"), (precision, "PREC")):
         number = None
         if text == "*":
-            given = values[taken] if taken < len(values) else None
-            taken += 1
+            given = values[used_count] if used_count < len(values) else None
+            used_count += 1
             number = given if isinstance(given, int) and not isinstance(given, bool) else None
             problem += "" if number is not None else f"%!(BAD{bad})"
         elif text:
@@ -66,11 +68,13 @@ def _one(match: re.Match[str], values: Sequence[object], taken: int) -> tuple[st
         numbers.append(number)
     if dotted and precision is None:
         numbers[1] = 0
-    if taken >= len(values):
-        return f"{problem}%!{verb}(MISSING)", max(taken, len(values))
+    if used_count >= len(values):
+        return f"{problem}%!{verb}(MISSING)", max(used_count, len(values))
     if numbers[0] is not None and numbers[0] < 0:
         flags, numbers[0] = flags + "-", -numbers[0]
-    return problem + _formatted(verb, flags, numbers[0], numbers[1], values[taken]), taken + 1
+    return problem + _formatted(
+        verb, flags, numbers[0], numbers[1], values[used_count]
+    ), used_count + 1
 
 
 def _formatted(
@@ -142,7 +146,7 @@ def _unicode(value: object, flags: str, precision: int | None) -> str | None:
     return unicode_name(chr(value)).partition(" ")[0] if value < 0x110000 else f"U+{value:X}"
 
 
-def _whole(form: str, prefix: str) -> Callable[[object, str, int | None], str | None]:
+def _integer_formatter(form: str, prefix: str) -> Callable[[object, str, int | None], str | None]:
     def make(value: object, flags: str, precision: int | None) -> str | None:
         if isinstance(value, str) and form in "xX":
             return value.encode("utf-8", "surrogateescape").hex()
@@ -158,11 +162,11 @@ def _whole(form: str, prefix: str) -> Callable[[object, str, int | None], str | 
 
 
 def _upper_hex(value: object, flags: str, precision: int | None) -> str | None:
-    text = _whole("x", "0x")(value, flags, precision)
+    text = _integer_formatter("x", "0x")(value, flags, precision)
     return None if text is None else text.upper()
 
 
-def _real(form: str) -> Callable[[object, str, int | None], str | None]:
+def _float_formatter(form: str) -> Callable[[object, str, int | None], str | None]:
     def make(value: object, flags: str, precision: int | None) -> str | None:
         if not isinstance(value, float):
             return None
@@ -181,10 +185,10 @@ _VERBS: dict[str, Callable[[object, str, int | None], str | None]] = {
     "U": _unicode,
     "t": lambda value, flags, _: show_nested(value) if isinstance(value, bool) else None,
     "T": lambda value, flags, _: type_of(value),
-    "d": _whole("d", ""),
-    "b": _whole("b", "0b"),
-    "o": _whole("o", "0"),
-    "x": _whole("x", "0x"),
+    "d": _integer_formatter("d", ""),
+    "b": _integer_formatter("b", "0b"),
+    "o": _integer_formatter("o", "0"),
+    "x": _integer_formatter("x", "0x"),
     "X": _upper_hex,
-    **{verb: _real(verb) for verb in "eEfFgG"},
+    **{verb: _float_formatter(verb) for verb in "eEfFgG"},
 }

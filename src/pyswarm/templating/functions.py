@@ -1,7 +1,8 @@
 """The functions that a template can call: Go's own, and Swarm's ``join``, ``upper`` and ``lower``.
 
-Each takes plain data and returns plain data, or raises :class:`Failure`; the engine adds the place.
-``and`` and ``or`` do not evaluate all of their arguments, so ``translate`` implements them.
+Each function takes plain data and returns plain data, or raises :class:`Failure`; the engine adds
+the position in the template. ``and`` and ``or`` do not evaluate all of their arguments, so
+``translate`` implements them.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ def slice_value(value: object, *bounds: object) -> object:
     return text_from(part) if isinstance(part, bytes) else part
 
 
-def _basic(value: object) -> str:
+def _comparable_type(value: object) -> str:
     kind = type_of(value)
     if kind not in ("bool", "int", "float64", "string"):
         raise Failure("invalid type for comparison")
@@ -104,9 +105,9 @@ def equal(first: object, *others: object) -> bool:
         raise Failure("missing argument for comparison")
     if first is None or None in others:
         return any(first is other for other in others)
-    kind = _basic(first)
+    kind = _comparable_type(first)
     for other in others:
-        if _basic(other) != kind:
+        if _comparable_type(other) != kind:
             raise Failure("incompatible types for comparison")
         if first == other:
             return True
@@ -114,8 +115,8 @@ def equal(first: object, *others: object) -> bool:
 
 
 def less(first: object, second: object) -> bool:
-    kind = _basic(first)
-    if kind != _basic(second):
+    kind = _comparable_type(first)
+    if kind != _comparable_type(second):
         raise Failure("incompatible types for comparison")
     if kind == "bool":
         raise Failure("invalid type for comparison")
@@ -177,6 +178,6 @@ BUILTINS: Mapping[str, tuple[Function, int, int]] = {
     "upper": (lambda text: text_of(text).upper(), 1, 1),
     "lower": (lambda text: text_of(text).lower(), 1, 1),
 }
-"""Name → function, with its least and greatest number of arguments."""
+"""Maps each name to its function, with its minimum and maximum number of arguments."""
 
 LAZY = ("and", "or")

@@ -1,9 +1,10 @@
 """The lexer: splits a template into tokens, which are text or the words between ``{{`` and ``}}``.
 
 The syntax is that of Go's ``text/template``. ``{{-`` before a space removes the white space to its
-left, and ``-}}`` after a space that to its right; ``{{/* … */}}`` is a comment. A string is in
-``"…"`` (with escapes) or in back quotes (without), and a character in ``'…'`` is a number. Tokens
-are created one at a time, so that the first error in reading order is the one reported.
+left, and ``-}}`` after a space removes the white space to its right; ``{{/* … */}}`` is a comment.
+A string is in ``"…"`` (with escapes) or in back quotes (without escapes), and a character in
+``'…'`` is a number. Tokens are created one at a time, so that the first error in reading order is
+the one reported.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def _quoted(character: str) -> str:
 
 
 class Lexer:
-    """Splits one template into tokens; errors call the template ``name``."""
+    """Splits one template into tokens; ``name`` is the template's name in error messages."""
 
     def __init__(self, text: str, name: str) -> None:
         self.text = text
@@ -120,7 +121,7 @@ class Lexer:
         return after
 
     def _action(self, position: int) -> Generator[Token, None, int]:
-        """Yield the tokens up to the end of an action; returns the position after it."""
+        """Yield the tokens up to the end of an action, and return the position after the action."""
         text = self.text
         self._parens = 0
         while (after := self._close(position)) < 0:

@@ -2,7 +2,7 @@
 
 As templates are untrusted, there are also limits on the nesting of blocks and parentheses and on
 the number of actions. ``define``, ``template`` and ``block`` are refused: a template that is
-expanded alone has nothing to share.
+expanded alone has no other templates to define or call.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from pyswarm.templating.errors import TemplateError
 from pyswarm.templating.lexer import UNSUPPORTED, Lexer, Token, go_quote
 
 BLOCKS_MAX = 16  # the maximum nesting of blocks; Python allows 20 nested loops
-BRANCHES_MAX = 64  # the maximum `else if` branches of a block; each is nested in the one before
+BRANCHES_MAX = 64  # the most `else if` branches of a block; each is nested in the previous branch
 PARENS_MAX = 16  # the maximum nesting of parentheses
-ACTIONS_MAX = 4096  # the maximum actions in one template, which take a few seconds
-TERMS_MAX = 256  # the maximum terms in one action
+ACTIONS_MAX = 4096  # the most actions in one template; compiling that many takes a few seconds
+TERMS_MAX = 256  # the most terms in one action
 _ENDS = ("end", "else")
 
 
@@ -28,7 +28,7 @@ class Parser:
     def __init__(self, text: str, name: str, functions: Collection[str]) -> None:
         self._lexer = Lexer(text, name)
         self._tokens = self._lexer.tokens()
-        self._back: list[Token] = []
+        self._pushed_back: list[Token] = []
         self._functions = functions
         self._scopes: list[dict[str, int]] = [{"$": 0}]
         self._cells = 0
@@ -44,11 +44,11 @@ class Parser:
     # -- tokens
 
     def _next(self) -> Token:
-        return self._back.pop() if self._back else next(self._tokens)
+        return self._pushed_back.pop() if self._pushed_back else next(self._tokens)
 
     def _peek(self) -> Token:
         token = self._next()
-        self._back.append(token)
+        self._pushed_back.append(token)
         return token
 
     def _next_word(self) -> Token:
@@ -58,7 +58,7 @@ class Parser:
 
     def _peek_word(self) -> Token:
         token = self._next_word()
-        self._back.append(token)
+        self._pushed_back.append(token)
         return token
 
     def _error(self, message: str, token: Token) -> TemplateError:
@@ -157,7 +157,7 @@ class Parser:
                 if token.kind == "|" and not commands:
                     raise self._error(f"missing value for {context}", token)
                 raise self._unexpected(token, context)
-            self._back.append(token)
+            self._pushed_back.append(token)
             commands.append(self._command(end))
         if not commands:
             raise self._error(f"missing value for {context}", token)
@@ -188,7 +188,7 @@ class Parser:
             return [first.text, second.text], sign.kind
         if sign.kind == ",":
             raise self._error(f"too many declarations in {context}", sign)
-        self._back += [sign, *spaces, first]
+        self._pushed_back += [sign, *spaces, first]
         return [], ""
 
     def _declare(self, name: str) -> int:
@@ -207,7 +207,7 @@ class Parser:
         args: list[syntax.Term] = []
         while True:
             token = self._next_word()
-            self._back.append(token)
+            self._pushed_back.append(token)
             if token.kind == "dot":
                 operand: syntax.Term | None = syntax.Dot(self._next().position)
             else:
@@ -218,7 +218,7 @@ class Parser:
             if token.kind == "space" and operand is not None:
                 continue
             if token.kind in ("close", ")"):
-                self._back.append(token)
+                self._pushed_back.append(token)
             elif token.kind != "|":
                 raise self._unexpected(token, "operand")
             elif self._peek_word().kind == end:
@@ -253,7 +253,7 @@ class Parser:
         make = _TERMS.get(token.kind)
         if make is not None:
             return make(self, token)
-        self._back.append(token)
+        self._pushed_back.append(token)
         return None
 
     def _function(self, token: Token) -> syntax.Term:
@@ -330,7 +330,7 @@ def unquote(text: str) -> str | None:
     """Unquote a string or character; None if an escape is invalid."""
     bad: list[str] = []
 
-    def one(found: re.Match[str]) -> str:
+    def replace_escape(found: re.Match[str]) -> str:
         simple, byte, short, long, octal, other = found.groups()
         if simple:
             return _SIMPLE.get(simple, simple)
@@ -341,5 +341,5 @@ def unquote(text: str) -> str | None:
             return ""
         return chr(code) if wide or code < 0x80 else chr(0xDC00 + code)
 
-    value = _ESCAPE.sub(one, text[1:-1])
+    value = _ESCAPE.sub(replace_escape, text[1:-1])
     return None if bad else value

@@ -1,7 +1,7 @@
 """The syntax tree of a template, like that of Go's parser. Errors quote ``str(node)``.
 
-``position`` is what Go reports for a node: for ``.A.B`` it is that of ``.B``, because Go creates
-the chain when it reaches the second field.
+``position`` is the position that Go reports for a node: for ``.A.B`` it is the position of ``.B``,
+because Go creates the chain when it reaches the second field.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Dot:
 
 @attrs.frozen
 class Field:
-    """``.A.B``: fields of the dot."""
+    """``.A.B``: a chain of fields of ``.``, the current value."""
 
     names: tuple[str, ...]
     position: int
@@ -42,7 +42,8 @@ class Field:
 
 @attrs.frozen
 class Variable:
-    """``$x.A``. ``cell`` is the number of its declaration; 0 is ``$``, the whole data."""
+    """``$x.A``. ``cell`` is the number of the storage cell that the variable's declaration was
+    given; cell 0 is ``$``, the template's whole data."""
 
     name: str
     cell: int
@@ -87,8 +88,9 @@ class Command:
 
 @attrs.frozen
 class Pipeline:
-    """Commands, each of which gets the value of the one before as its last argument. ``declares``
-    and ``assigns`` are the cells of variables."""
+    """Commands, each of which gets the value of the previous command as its last argument.
+    ``declares`` and ``assigns`` are the storage cells of the variables that the pipeline declares
+    or assigns."""
 
     commands: tuple[Command, ...]
     position: int

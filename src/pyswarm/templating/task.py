@@ -1,7 +1,7 @@
 """The placeholders in a service's spec: names and ids of the task, its service and its node.
 
-They are expanded in the values of environment variables, the sources and targets of mounts, the
-values of a volume's labels and driver options, and the host name. This happens on the node that
+Placeholders are expanded in the values of environment variables, the sources and targets of mounts,
+the values of a volume's labels and driver options, and the host name. This happens on the node that
 runs the task. When a service is created or changed, the same fields are expanded for a sample task,
 so that a template that cannot work is refused at once.
 
@@ -60,7 +60,8 @@ def context(
 
 
 def task_context(task: Task, description: NodeDescription) -> Struct:
-    """Create the value of ``.`` for a task; a task without a slot has its node's id there."""
+    """Create the value of ``.`` for a task; for a task without a slot, ``.Task.Slot`` is its node's
+    id."""
     platform = description.platform
     return context(
         service=(task.service_id, task.service_name, task.service_labels),
@@ -95,17 +96,19 @@ _SAMPLE_CONTEXT = context(
 
 
 def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
-    """Expand the fields of ``container`` that may have placeholders; returns the same object if
-    none has.
+    """Expand the fields of ``container`` that may have placeholders. Return the same object if no
+    field has any.
 
     Raises:
         TemplateError: the message is Swarm's: ``expanding env failed: …``, ``expanding mounts
             failed: …`` or ``expanding hostname failed: …``.
     """
     changes: dict[str, Any] = {}
-    if container.env and _any(container.env):
+    if container.env and _has_placeholders(container.env):
         changes["env"] = tuple(_env(entry, values) for entry in container.env)
-    if container.mounts and any(_any(_texts(mount)) for mount in container.mounts):
+    if container.mounts and any(
+        _has_placeholders(_template_strings(mount)) for mount in container.mounts
+    ):
         changes["mounts"] = tuple(_mount(mount, values) for mount in container.mounts)
     if "{{" in container.hostname:
         changes["hostname"] = _expand_string(
@@ -114,7 +117,7 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
     return attrs.evolve(container, **changes) if changes else container
 
 
-def _any(texts: tuple[str, ...]) -> bool:
+def _has_placeholders(texts: tuple[str, ...]) -> bool:
     return any("{{" in text for text in texts)
 
 
@@ -133,7 +136,7 @@ def _env(entry: str, values: Struct) -> str:
     return f"{name}{sign}{_expand_string(value, values, 'expanding env failed', what)}"
 
 
-def _texts(mount: Mount) -> tuple[str, ...]:
+def _template_strings(mount: Mount) -> tuple[str, ...]:
     volume = mount.volume
     options = (*volume.labels.values(), *volume.driver_options.values()) if volume else ()
     return (mount.source, mount.target, *options)
@@ -142,10 +145,10 @@ def _texts(mount: Mount) -> tuple[str, ...]:
 def _mount(mount: Mount, values: Struct) -> Mount:
     problem = "expanding mounts failed"
 
-    def one(what: str, text: str) -> str:
+    def expand_one(what: str, text: str) -> str:
         return _expand_string(text, values, problem, f"expanding mount {what} {go_quote(text)}")
 
-    def each(what: str, texts: Labels) -> dict[str, str]:
+    def expand_each(what: str, texts: Labels) -> dict[str, str]:
         return {
             key: _expand_string(text, values, problem, f"expanding {what}", _entry(key, text))
             for key, text in texts.items()
@@ -155,10 +158,10 @@ def _mount(mount: Mount, values: Struct) -> Mount:
     if volume is not None:
         volume = attrs.evolve(
             volume,
-            labels=each("volume labels", volume.labels),
-            driver_options=each("volume driver config", volume.driver_options),
+            labels=expand_each("volume labels", volume.labels),
+            driver_options=expand_each("volume driver config", volume.driver_options),
         )
-    source, target = one("source", mount.source), one("target", mount.target)
+    source, target = expand_one("source", mount.source), expand_one("target", mount.target)
     return attrs.evolve(mount, source=source, target=target, volume=volume)
 
 
@@ -172,7 +175,8 @@ def _entry(key: str, text: str) -> str:
 def check_payload(data: bytes, driver: str) -> None:
     """Raise :class:`TemplateError` if the payload is a malformed template.
 
-    An unknown driver is accepted here: like Docker, we reject the tasks instead.
+    An unknown driver is accepted here: as in Docker, the tasks that use the payload are rejected
+    instead.
     """
     if driver == DRIVER:
         check(_text(data), functions=PAYLOAD_FUNCTIONS)

@@ -1,9 +1,9 @@
-"""Translates our syntax tree to one of jinja2's, in which every operation is a call of the engine.
+"""Translates the syntax tree to a jinja2 tree in which every operation is a call of the engine.
 
-No name, attribute or item of the template becomes one of jinja2's: ``.A.B`` becomes the call
-``field(site, dot, "A", "B")`` on plain data, and a variable becomes a numbered cell. jinja2 only
-runs blocks, loops, ``and`` and ``or``, text, and those calls, in its sandbox. A *site* is the
-number of a place in the template that an error may have to name.
+No name, attribute or item of the template becomes a name, attribute or item in jinja2: ``.A.B``
+becomes the call ``field(site, dot, "A", "B")`` on plain data, and a variable becomes a numbered
+storage *cell*. jinja2 only runs blocks, loops, ``and`` and ``or``, text, and those calls, in its
+sandbox. A *site* is a numbered position in the template that an error message may have to report.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ three."""
 
 
 class Translator:
-    """Creates a jinja2 tree; afterwards ``sites`` has the places by number."""
+    """Creates a jinja2 tree; afterwards ``sites`` has the position and text of each site, by
+    number."""
 
     def __init__(self, lexer: Lexer) -> None:
         from jinja2 import nodes
@@ -33,7 +34,7 @@ class Translator:
         self._lexer = lexer
         self.sites: list[tuple[int, str]] = []
         self._dots: list[int] = []
-        self._next_dot = -1  # `with` and `range` store the dot in cells below zero
+        self._next_dot = -1  # `with` and `range` store `.` in cells with negative numbers
 
     def template(self, tree: Sequence[syntax.Node]) -> nodes.Template:
         made: nodes.Template = self._nodes.Template(self._list(tree))
@@ -157,7 +158,8 @@ class Translator:
         return self._call("call", name, command_site, *args)
 
     def _lazy(self, join: Any, args: list[Any]) -> Any:
-        """Join the arguments by halves, so that many of them are not nested deeply."""
+        """Join the arguments as a balanced tree, so that many arguments do not cause deep
+        nesting."""
         if len(args) == 1:
             return args[0]
         middle = len(args) // 2

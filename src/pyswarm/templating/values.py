@@ -26,7 +26,7 @@ class Struct:
 
 
 class Failure(Exception):
-    """A function or look-up failed; the engine adds the place in the template."""
+    """A function or look-up failed; the engine adds the position in the template."""
 
 
 def type_of(value: object) -> str:
@@ -69,7 +69,8 @@ def field_of(value: object, name: str) -> object:
 
 
 def is_true(value: object) -> bool:
-    """Return whether a value is true for ``if``: empty ones, zero and nil are not, structs are."""
+    """Return whether a value is true for ``if``: empty values, zero and nil are false, and structs
+    are always true."""
     return bool(value)
 
 
@@ -78,7 +79,7 @@ def show(value: object) -> str:
 
 
 def show_nested(value: object) -> str:
-    """Format a value within another one."""
+    """Format a value as Go does inside a map, list or struct, where nil is ``<nil>``."""
     match value:
         case None:
             return "<nil>"

@@ -85,14 +85,14 @@ class LocksWorkload(Workload):
             return
         if effect.commit.version > self._seen:
             self._seen = effect.commit.version
-            self._lost += self._history.check(effect.commit)
+            self._new_violations += self._history.check(effect.commit)
         for change in effect.commit.changes:
             if change.kind == "lock" and change.new is not None:
                 for caller in self._callers:
                     if caller.id == change.id and caller.host is host:
-                        self._learn(caller, change.new)
+                        self._enter_if_granted(caller, change.new)
 
-    def _learn(self, caller: _Caller, lock: Lock) -> None:
+    def _enter_if_granted(self, caller: _Caller, lock: Lock) -> None:
         """Let a caller enter its critical section, if ``lock`` shows that the caller is the
         holder."""
         now = self._world.now
@@ -101,7 +101,7 @@ class LocksWorkload(Workload):
         for other in self._callers:
             if other.name == caller.name and other.token and other.is_alive(now):
                 message = f"{caller.id} got {caller.name} while {other.id} relied on its lease"
-                self._lost.append(Violation("one holder", message))
+                self._new_violations.append(Violation("one holder", message))
         caller.token = lock.token
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
@@ -133,7 +133,7 @@ class LocksWorkload(Workload):
             if lock is None:
                 caller.has_ended = True
             else:
-                self._learn(caller, lock)
+                self._enter_if_granted(caller, lock)
                 self._renew(caller)
 
         body = AcquireLock(caller.id, caller.name, caller.ttl, wait=rng.chance(0.9))

@@ -99,9 +99,11 @@ class ObjectWorkload(Workload):
             self._cursor.close()
             self._manager, self._cursor = manager, ObjectCursor(KIND, after=self._bookmark)
         store = manager.store
-        self._lost += [Violation("watches", message) for message in self._read(store)]
+        self._new_violations += [Violation("watches", message) for message in self._read(store)]
         if total := sum(map(_balance, objects_of(store, KIND))):
-            self._lost.append(Violation("whole transactions", f"the balances add up to {total}"))
+            self._new_violations.append(
+                Violation("whole transactions", f"the balances add up to {total}")
+            )
 
     def _read(self, store: Store) -> Iterator[str]:
         """Read all changes up to the store's version; yield a message for each change that was

@@ -65,9 +65,13 @@ class ProductionWorkload(Workload):
     def _next_request(self, host: SimulatedHost) -> Any:
         assert host.machine is not None and host.machine.manager is not None
         store = host.machine.manager.store
-        return (self._first(store) or super()._next_request(host)) if store.has_swarm else None
+        return (
+            (self._next_setup_request(store) or super()._next_request(host))
+            if store.has_swarm
+            else None
+        )
 
-    def _first(self, store: Store) -> Any:
+    def _next_setup_request(self, store: Store) -> Any:
         """Return the next setup request, or None: first the nodes' labels are set, and then the
         stack is deployed."""
         labels = self.production.labels
@@ -114,7 +118,7 @@ class ProductionWorkload(Workload):
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Restore the file's deployment and numbers of replicas, and let all nodes take tasks."""
-        bodies = [self._first(store), *activations(store.nodes())]
+        bodies = [self._next_setup_request(store), *activations(store.nodes())]
         for service in store.services():
             wanted = self.production.stack.services[service.spec.name].mode
             if service.spec.mode != wanted:

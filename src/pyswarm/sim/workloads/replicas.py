@@ -374,7 +374,7 @@ class ReplicaWorkload(Workload):
         return self.faults == Faults.none()
 
     def _violate(self, invariant: str, message: str) -> None:
-        self._lost.append(Violation(invariant, message))
+        self._new_violations.append(Violation(invariant, message))
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is Halted and effect.reason == "stopped":

@@ -138,7 +138,7 @@ class Workload:
         """Ids of the nodes whose removal was requested: they may or may not have been removed."""
         self._replaced: dict[tuple[str, int], None] = {}
         """(id, version) of the objects that an update has replaced."""
-        self._lost: list[Violation] = []
+        self._new_violations: list[Violation] = []
         self._joined = 0
 
     def start(self) -> None:
@@ -164,7 +164,7 @@ class Workload:
 
     def wrong(self) -> list[Violation]:
         """Return the violations of this workload's own rules since the last call."""
-        violations, self._lost = self._lost, []
+        violations, self._new_violations = self._new_violations, []
         return violations
 
     def unsettled(self, store: Store) -> list[str]:
@@ -201,7 +201,7 @@ class Workload:
             if error is None and base is not None and value.version > base[1]:
                 if base in self._replaced:
                     message = f"two updates replaced version {base[1]} of {value.spec.name}"
-                    self._lost.append(Violation("no lost updates", message))
+                    self._new_violations.append(Violation("no lost updates", message))
                 self._replaced[base] = None
             self._on_answer(value, error)
 
