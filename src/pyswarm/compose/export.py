@@ -63,7 +63,7 @@ def export_stack(
 
     ``services`` may belong to the stack ``name``, but need not; other services get the stack's
     label and name prefix when the file is deployed. ``networks`` and ``configs`` are the swarm's
-    objects, of which the file contains only the ones that a service uses. Secrets appear by name
+    objects, of which the file contains only the objects that a service uses. Secrets appear by name
     only, since their contents cannot be read. ``contents`` maps the names of configs to their
     payloads. The labels of ``nodes`` are listed under ``x-nodes``, which a deployment ignores.
     """

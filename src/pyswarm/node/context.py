@@ -27,8 +27,7 @@ class Context:
     wall: Callable[[float], float] = float
     """Converts cluster time to wall-clock time. By default, the two are the same."""
     scope: RequestScope | None = None
-    """The scope of the request, if it was made under the lease of a lock, as the requests of
-    controllers are."""
+    """The scope of the request, if it was made under the lease of a lock."""
     admission: Admission = Admission()
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:

@@ -5,6 +5,11 @@ A reconciler reads what changed and writes the consequences into the open transa
 calls all of them (``order.RECONCILERS``) until none of them writes anything. Their fields are
 caches: ``rebuild`` creates an equivalent reconciler from the store.
 
+A turn has a limited number of writes (``tx.room``). When they are used up, the turn is *full*: a
+reconciler keeps its remaining work queued, and its ``wake_at`` returns 0.0 to ask for another turn.
+An object that is *set aside* made a reconciler fail, and is hidden from the reconcilers (see
+:mod:`pyswarm.node.supervisor`).
+
 Read ``task`` first (how a task is created, and when a slot is alive), then ``replicated``,
 ``restart``, ``update`` (rolling updates), ``allocate`` (addresses and ports) and ``reaper``.
 ``reasons`` lists the reasons for every write.

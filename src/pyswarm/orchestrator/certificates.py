@@ -127,7 +127,8 @@ class Certificates:
 
 
 def _is_up_to_date(node: Node, root: RootCAState) -> bool:
-    """Return whether the current signer issued the node's certificate, or the node has none."""
+    """Return whether the current signer issued the node's certificate, or the node uses no
+    certificate."""
     description = node.description
     if description is not None and description.tls is None:
         return True

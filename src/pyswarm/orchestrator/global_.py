@@ -2,7 +2,7 @@
 
 A node fits when it is neither down nor drained and meets the service's constraints. The scheduler
 checks its resources; until they suffice, the task waits on its node. A paused node keeps its tasks
-and gets no new ones. A changed service is checked against all nodes, a changed node against all
+and gets no new tasks. A changed service is checked against all nodes, a changed node against all
 global services.
 
 If a service has constraints on the other tasks of a node, its *neighbours* (``services == cache``),
@@ -175,8 +175,8 @@ def wants_task_on(view: Reader, service: Service, node: Node | None, tasks: Sequ
     """Return whether the service should have a task on this node, where it currently has ``tasks``.
 
     In addition to the node's eligibility, this considers its taints and the task's neighbours. An
-    existing task stays when those change, but it is not replaced by a task that could not be
-    placed.
+    existing task stays when taints or neighbours change, but it is not replaced by a task that
+    could not be placed.
     """
     if node is None or not needs_task_on(service, node):
         return False

@@ -1,10 +1,10 @@
 """Tracks the address or port of the most recently created object that holds an address or port (a
 *holder*).
 
-The search for a free address or port continues after the one that was allocated last. That position
-is not stored. It is derived from the newest remaining holder, so every manager computes the same
-position. New holders nearly always sort last, and dropped holders are skipped when a lookup reaches
-them.
+The search for a free address or port continues after the value that was allocated last. That
+position is not stored. It is derived from the newest remaining holder, so every manager computes
+the same position. New holders nearly always sort last, and dropped holders are skipped when a
+lookup reaches them.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 ends.
 
 A slot is DIRTY if it has several live tasks, or a single outdated task. When the update *starts* a
-slot, it creates a task of the new spec there, or keeps such a task if the slot already has one. The
+slot, it creates a task of the new spec there, or keeps an existing task of the new spec. The
 slot is BUSY until that task has *come up*, which means that it was seen running or that it ended
 without ever running. Then the slot is UP, and for ``delay`` seconds it still counts against
 ``parallelism``. When no slot is dirty, busy or delayed, the final monitoring period begins. It

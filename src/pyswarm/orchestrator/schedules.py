@@ -58,8 +58,9 @@ class Schedules:
     def __init__(self, services: Iterable[Service] = ()) -> None:
         self._due: Deadlines[str] = Deadlines()
         self._last_wall_time = 0.0
-        # Whether any service has had a schedule; in most swarms none has.
         self.are_used: bool = False
+        """Whether any service has had a schedule. If not, the leader skips all checks of
+        schedules."""
         for service in services:
             self.note(service.id, service)
 

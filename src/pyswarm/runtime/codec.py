@@ -24,9 +24,9 @@ def encode_message(sender: Identity | None, addr: str, message: object) -> bytes
 
 
 def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
-    """Return the arguments of :func:`encode_message`, which are also those of ``receive``.
+    """Return the arguments of :func:`encode_message`, which are also the arguments of ``receive``.
 
-    The identity is the one that the sender states, so the transport must authenticate its peers.
+    The identity is only what the sender claims, so the transport must authenticate its peers.
     Raises ``InvalidArgument`` for malformed data.
     """
     try:

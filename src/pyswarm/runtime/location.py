@@ -132,7 +132,8 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
 
 
 class CertificateExpired(FailedPrecondition):
-    """The certificate of a swarm's only manager has expired, and no CA can sign a new one."""
+    """The certificate of a swarm's only manager has expired, and no CA can sign a new
+    certificate."""
 
 
 def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:

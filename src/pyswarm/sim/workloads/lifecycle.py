@@ -140,8 +140,7 @@ class LifecycleWorkload(Workload):
         return None if service is None else forced_update(service)
 
     def _rotate(self, store: Store) -> Any:
-        """Replace a service's secrets and configs with randomly chosen ones; sometimes the secrets
-        are removed instead."""
+        """Give a service a random config, and a random secret or no secret."""
         service = self._service(store)
         secrets, configs = list(store.secrets()), list(store.configs())
         if service is None or service.spec.task.container is None or not secrets or not configs:

@@ -50,7 +50,7 @@ from pyswarm.sim.workloads.services import (
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
-HOSTS_MAX = 12  # hosts of one history, including those that have left
+HOSTS_MAX = 12  # the most hosts in one history, including hosts that have left
 MEMBERS_MIN = 4  # no node leaves if the swarm would become smaller than this
 FLAPS_S = (0.5, 4.0, 25.0)
 """The possible limits of a flapping node's downtime: short enough to go unnoticed, a heartbeat or
