@@ -6,7 +6,7 @@ that a program that only uses the scheduler or the address pool does not load tw
 requests.
 """
 
-# ruff: noqa: I001 (one name a line would be three hundred)
+# ruff: noqa: I001 (one name per line would take three hundred lines)
 # fmt: off
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Splits large assignments into parts for sending, and joins the parts again.
 
-The tasks, secrets and network members of one node have no limit, but a message between nodes has.
-The leader therefore sends large assignments as several :class:`Assignments` with consecutive
+The tasks, secrets and network members of one node have no size limit, but a message between nodes
+does. The leader therefore sends large assignments as several :class:`Assignments` with consecutive
 sequence numbers, of which all but the last have ``more`` set. The agent applies them together, so
 it never sees a task without its secrets, or a full set that lacks a running task.
 """
@@ -20,12 +20,14 @@ from pyswarm.model.session import Assignments, Dependency, NetworkNews, Traffic
 PARTS_FORMAT = 3  # the first format whose agents join parts
 
 PART_BYTES_MAX = 2 * 1024 * 1024
-"""The estimated size of a part, unless it is a single larger item. A part takes some tens of
-milliseconds to encode, and arrives within a heartbeat's timeout on a link of 5 Mbit/s."""
+"""The largest estimated size of a part. A single larger item gets a part of its own. A part takes
+some tens of milliseconds to encode, and arrives within a heartbeat's timeout on a link of 5
+Mbit/s."""
 
 ITEM_BYTES = 256  # an item's ids, addresses and other small fields
 PORT_BYTES = 24
-DRIVEN_BYTES = 128 * 1024  # a driver's payload is not known yet, and has at most 500 KiB
+# An estimate for a payload that a driver supplies later (at most 500 KiB).
+DRIVEN_BYTES = 128 * 1024
 
 _Item = tuple[Any, str, Any]
 """One item of a message, as (owner, field name, item). The owner is the assignments, the traffic,
@@ -40,7 +42,7 @@ _FIELDS: dict[type, tuple[str, ...]] = {
 
 
 def split(message: Assignments) -> list[Assignments]:
-    """Return the parts of ``message``, numbered from its own sequence number on."""
+    """Return the parts of ``message``, with sequence numbers that start at the message's number."""
     groups: list[list[_Item]] = [[]]
     known: dict[int, int] = {}
     total = 0
@@ -66,7 +68,7 @@ def split(message: Assignments) -> list[Assignments]:
 
 
 def join_parts(parts: Sequence[Assignments]) -> Assignments:
-    """Return the message that :func:`split` made these parts of."""
+    """Reassemble the message that :func:`split` divided into these parts."""
     first = parts[0]
     if len(parts) == 1:
         return first
@@ -136,8 +138,8 @@ def _part(message: Assignments, items: list[_Item], *, is_first: bool) -> Assign
     return part
 
 
-def _concatenated(shares: Sequence[Any]) -> Any:
-    """Return the first of ``shares``, with the items of all of them."""
-    fields = _FIELDS[shares[0].__class__]
-    items = {field: [item for part in shares for item in getattr(part, field)] for field in fields}
-    return attrs.evolve(shares[0], **items)
+def _concatenated(pieces: Sequence[Any]) -> Any:
+    """Return a copy of the first piece that has the items of all ``pieces``."""
+    fields = _FIELDS[pieces[0].__class__]
+    items = {field: [item for part in pieces for item in getattr(part, field)] for field in fields}
+    return attrs.evolve(pieces[0], **items)

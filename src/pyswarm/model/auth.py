@@ -1,8 +1,8 @@
 """Registry credentials in a service's spec: sealed (encrypted), but still a string.
 
 Docker's API defines the field as a string, so the sealed form is a string with a prefix. The
-manager that takes the request seals it, and it is opened only when it is sent to the node that runs
-a task.
+manager that receives the request seals it, and it is decrypted only when it is sent to the node
+that runs a task.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AUTH_KEYS = ("username", "password", "identitytoken", "registrytoken", "serverad
 
 def auth_header(credentials: object) -> str:
     """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string must already
-    be such a value. Raises ``InvalidArgument``, which does not show the argument."""
+    be such a value. Raises ``InvalidArgument``, whose message never contains the credentials."""
     if isinstance(credentials, str) and _is_header(credentials):
         return credentials
     if not isinstance(credentials, Mapping) or not all(
@@ -48,6 +48,7 @@ def _is_header(text: str) -> bool:
 
 
 def auth_text(sealed: Sealed) -> str:
+    """Encode sealed credentials as a string that begins with :data:`MARK`."""
     fields = (sealed.key_id, sealed.nonce, sealed.ciphertext, sealed.length, sealed.digest)
     data: bytes = msgpack.packb(fields)
     return MARK + b64encode(data).decode()

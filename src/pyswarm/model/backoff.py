@@ -1,9 +1,9 @@
 """The restart back-off: a task that fails repeatedly waits longer each time.
 
-Swarm waits 5 s, however often a task has failed. Here the first delay is the same, and each next
-one is longer, up to five minutes. Each task records how many tasks before it failed in a row
+Swarm waits 5 s, however often a task has failed. Here the first delay is the same, and each further
+delay is longer, up to five minutes. Each task records how many tasks before it failed in a row
 (``failed_before``), so every leader computes the same delay. If the restart policy has a delay,
-that one applies instead.
+that fixed delay applies instead.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ NODE_UNFIT = "assigned node no longer meets constraints"
 
 def ended_by_itself(task: Task) -> bool:
     """Return whether the task exited or could not start, as opposed to losing its node."""
-    is_own = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-    return is_own and task.err not in (NODE_RESTARTED, NODE_UNFIT)
+    has_ended = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+    return has_ended and task.err not in (NODE_RESTARTED, NODE_UNFIT)
 
 
 def exited_early(task: Task) -> bool:
@@ -53,8 +53,8 @@ def crash_counts_until(task: Task) -> float:
 
 
 def failures_in_row(task: Task) -> int:
-    """Return how many tasks failed in a row, up to this ended one; 0 if it did not fail, or if its
-    restart policy has a delay."""
+    """Return how many tasks failed in a row, up to and including this ended task; 0 if it did not
+    fail, or if its restart policy has a delay."""
     policy = task.spec.restart
     has_fixed_delay = policy is not None and policy.delay is not None
     if has_fixed_delay or task.state not in (TaskState.FAILED, TaskState.REJECTED):
@@ -66,9 +66,9 @@ def failures_in_row(task: Task) -> int:
 def retry_note(task: Task, now: float | None = None) -> str:
     """Return ``failed 7 times, next try in 40 s`` for a task that waits for its start, else "".
 
-    Without ``now`` (cluster time), the time left is that at the task's creation.
+    Without ``now`` (cluster time), the remaining time is measured from the task's creation.
     """
     if task.failed_before < 2 or task.desired_state is not TaskState.READY:
         return ""
-    rest = round(task.start_after - (task.created_at if now is None else now))
-    return f"failed {task.failed_before} times, next try {f'in {rest} s' if rest > 0 else 'now'}"
+    left = round(task.start_after - (task.created_at if now is None else now))
+    return f"failed {task.failed_before} times, next try {f'in {left} s' if left > 0 else 'now'}"

@@ -1,12 +1,12 @@
 """Declares the keywords of a service, and builds a spec from them.
 
 ``service_spec("web", image="nginx", replicas=3, ports=["8080:80"], env={"A": "b"}, memory="512M")``
-returns the nested :class:`~pyswarm.model.ServiceSpec`. The names are those of docker-py and of
-Docker's command line.
+returns the nested :class:`~pyswarm.model.ServiceSpec`. The keywords have the same names as in
+docker-py and on Docker's command line.
 
 :class:`ServiceOptions` is the only list of the keywords. Each entry has the keyword's type, its
 documentation, and a rule that says which fields of the spec it sets. Creating a service, updating
-one, reading a stack file and suggesting the nearest keyword all follow from that entry.
+it, reading a stack file and suggesting the nearest keyword all follow from that entry.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class ServiceOptions(TypedDict, total=False):
     Durations are seconds or strings (``"10s"``), and sizes are bytes or strings (``"512M"``).
     """
 
-    # If two keywords set the same field, the one that is declared later wins.
+    # If two keywords set the same field, the keyword that is declared later wins.
 
     image: Annotated[str, in_container("image", trimmed)]
     """The image. The default, ``"host"``, runs a program that is installed on the node."""

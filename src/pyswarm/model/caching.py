@@ -1,4 +1,5 @@
-"""A cache for functions of users' strings, which is bounded in bytes and not only in entries."""
+"""A cache for functions of user-supplied strings, whose size is bounded in bytes and not only in
+entries."""
 
 from __future__ import annotations
 
@@ -11,7 +12,8 @@ V = TypeVar("V")
 
 SHORT_CHARACTERS_MAX = 512
 LONG_ENTRIES_MAX = 32
-"""Longer arguments are rare, and share a few entries. The limits on specs bound their length."""
+"""The size of the separate cache for arguments above ``SHORT_CHARACTERS_MAX``, which are rare. The
+limits on specs bound their length."""
 
 
 def string_cache(entries: int) -> Callable[[Callable[[K], V]], Callable[[K], V]]:

@@ -3,9 +3,9 @@
 The keywords of a new service replace their fields, and everything else stays. In addition, Docker's
 add and remove options (``env_add``, ``publish_rm``) change single entries of a list or mapping.
 Entries are identified by a *key*: the name of a variable, the target of a mount, the published
-port. Adding an entry whose key exists replaces it, where Docker does so too. Removals are applied
-first, so one update can rotate a secret: ``secret_rm=["key"]``, ``secret_add=[{"source": "key_v2",
-"target": "key"}]``.
+port. Adding an entry whose key exists replaces the old entry, in the lists where Docker does so
+too. Removals are applied first, so one update can rotate a secret: ``secret_rm=["key"]``,
+``secret_add=[{"source": "key_v2", "target": "key"}]``.
 
 Contradictions are rejected before anything changes: an entry both removed and added unchanged, a
 duplicate, a list given both as a whole and by these options, or the removal of a missing entry.
@@ -86,7 +86,10 @@ class ChangeForms(TypedDict, total=False):
     placement_pref_add: Annotated[
         Preferences,
         ListOption(
-            "placement preference", "preferences", _one(parse_preference), removed=parse_preference
+            "placement preference",
+            "preferences",
+            _single_entry(parse_preference),
+            removed=parse_preference,
         ),
     ]
     """Placement preferences to add."""
@@ -110,7 +113,9 @@ class ChangeForms(TypedDict, total=False):
     """Ports to stop publishing, by their target port and protocol."""
     mount_add: Annotated[
         Sequence[str | Mount] | str | Mount,
-        ListOption("mount", "mounts", _one(parse_mount), _target, _removed_mount, is_value=False),
+        ListOption(
+            "mount", "mounts", _single_entry(parse_mount), _target, _removed_mount, is_value=False
+        ),
     ]
     """Mounts to add. Each replaces a mount with the same target."""
     mount_rm: Names
@@ -120,7 +125,7 @@ class ChangeForms(TypedDict, total=False):
         ListOption(
             "network",
             "networks",
-            _one(network),
+            _single_entry(network),
             _target,
             _removed_network,
             is_value=False,
@@ -176,8 +181,8 @@ class ChangeForms(TypedDict, total=False):
 
 @exported_by("pyswarm.model")
 class ServiceChanges(ServiceOptions, ChangeForms, total=False):
-    """The keywords of ``service.update``: those of a new service, the add and remove options, and
-    short names for the settings of the rolling update."""
+    """The keywords of ``service.update``: the keywords of a new service, the add and remove
+    options, and short names for the settings of the rolling update."""
 
     parallelism: int
     """Short for ``update_parallelism``."""
@@ -310,7 +315,7 @@ def _first(pair: Any) -> Any:
     return pair[0]
 
 
-def _one(parse: Callable[[Any], object]) -> Callable[[Any], tuple[object]]:
+def _single_entry(parse: Callable[[Any], object]) -> Callable[[Any], tuple[object]]:
     return lambda item: (parse(item),)
 
 
@@ -326,12 +331,13 @@ def _target(item: Any) -> Any:
 class ListOption:
     """A list or mapping of a spec whose entries can be added and removed.
 
-    ``keyword`` is the keyword that replaces the whole list, or the part whose ``field`` it is.
-    ``parse`` converts an argument to entries, ``key`` returns the key of an entry, and ``removed``
-    returns the key that an argument of the remove option names.
+    ``keyword`` is the keyword that replaces the whole list, or that replaces the part of the spec
+    which has the list as its ``field``. ``what`` names an entry in error messages. ``parse``
+    converts an argument to entries, ``key`` returns the key of an entry, and ``removed`` returns
+    the key that an argument of the remove option names.
 
-    ``is_value`` means that the key is the whole entry, or that an added entry replaces the one with
-    its key. Removing and adding the same key is then always a contradiction.
+    ``is_value`` means that the key is the whole entry, or that an added entry replaces the entry
+    with the same key. Removing and adding the same key is then always a contradiction.
     """
 
     what: str
@@ -371,7 +377,7 @@ def _references(kind: str, parse: Callable[[Any], object]) -> ListOption:
     return ListOption(
         kind,
         f"{kind}s",
-        _one(parse),
+        _single_entry(parse),
         lambda ref: reference_parts(ref).name,
         _removed_name,
         is_value=False,
@@ -388,7 +394,8 @@ LIST_OPTIONS: dict[str, ListOption] = {
 
 
 def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Separate keywords that replace a value from those that add or remove entries.
+    """Separate the keywords that replace a value from the *forms*, which are the add and remove
+    options.
 
     Raises :class:`InvalidArgument` if both are given for one list."""
     forms = {key: content for key, content in options.items() if key in ChangeForms.__annotations__}
@@ -422,10 +429,14 @@ def apply_forms(
             check_port_count(items)
         added = [entry for item in items for entry in form.entries(item)]
         if name == "network":
-            # A network that is not attached keeps the caller's name for it, for the error.
-            attached = {form.key(one) for one in _current_entries(spec, form)}
-            removed = [network_id(x) if network_id(x) in attached else x for x in removed]
-            added = [attrs.evolve(one, target=network_id(one.target)) for one in added]
+            # A network that is not attached keeps the name that the caller used, so that the error
+            # message shows that name.
+            attached = {form.key(entry) for entry in _current_entries(spec, form)}
+            removed = [
+                network_id(target) if network_id(target) in attached else target
+                for target in removed
+            ]
+            added = [attrs.evolve(entry, target=network_id(entry.target)) for entry in added]
         spec = _apply_option(spec, form, removed, added)
     return spec
 
@@ -454,15 +465,15 @@ def _apply_option(
 ) -> ServiceSpec:
     present = _current_entries(spec, form)
     _check(spec, form, present, removed, added)
-    removal_key = dict.fromkeys(removed)
-    kept = [item for item in present if form.key(item) not in removal_key]
+    removed_keys = dict.fromkeys(removed)
+    kept = [item for item in present if form.key(item) not in removed_keys]
     for item in added:
         key = form.key(item)
-        place = next((i for i, entry in enumerate(kept) if form.key(entry) == key), None)
+        position = next((i for i, entry in enumerate(kept) if form.key(entry) == key), None)
         if item in kept:
             continue
-        if place is not None and form.replaces:
-            kept[place] = item
+        if position is not None and form.replaces:
+            kept[position] = item
         else:
             kept.append(item)
     content = dict(kept) if form.is_mapping else tuple(kept)
@@ -479,13 +490,13 @@ def _check(
             raise NotFound(f"service {spec.name} has no {form.what} {_format_key(key)}")
         if removed.count(key) > 1:
             raise InvalidArgument(f"{form.what} {_format_key(key)} is removed twice")
-    removal_key = dict.fromkeys(removed)
+    removed_keys = dict.fromkeys(removed)
     seen: list[Any] = []
     for item in added:
         key = form.key(item)
         if item in seen or (form.replaces and key in map(form.key, seen)):
             raise InvalidArgument(f"{form.what} {_format_key(key)} is added twice")
-        if key in removal_key and (
+        if key in removed_keys and (
             form.is_value or item in present or _is_same_reference(item, key, present)
         ):
             raise InvalidArgument(
@@ -495,12 +506,12 @@ def _check(
         seen.append(item)
     if form.what == "network":
         for item in added:
-            if item.target in keys and item.target not in removal_key:
+            if item.target in keys and item.target not in removed_keys:
                 raise InvalidArgument(f"service is already attached to network {item.target}")
 
 
 def _is_same_reference(item: Any, key: Any, present: list[Any]) -> bool:
-    """Return whether a reference by name equals an existing one, which has an id too."""
+    """Return whether a reference by name equals an existing reference, which also has an id."""
     return isinstance(item, (SecretReference, ConfigReference)) and _normalized_reference(
         item, key
     ) in [_normalized_reference(entry, key) for entry in present]

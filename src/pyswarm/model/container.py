@@ -29,7 +29,7 @@ class Healthcheck(Spec):
 
 
 PROPAGATIONS = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
-"""The words of mount(8). The first is the default."""
+"""The propagation modes, as mount(8) names them. The first is the default."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -45,7 +45,7 @@ class BindOptions(Spec):
     read_only_non_recursive: bool = False
     """Whether mounts below a read-only source stay writable."""
     read_only_force_recursive: bool = False
-    """Whether it is an error if they cannot be made read-only."""
+    """Whether it is an error if the mounts below the source cannot be made read-only."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -221,7 +221,8 @@ class ContainerSpec(Spec):
     """The task's host name, which may be a template."""
     labels: Labels = no_labels
     """Labels of the container."""
-    mounts: tuple[Mount, ...] = ()  # PYSWARM_MOUNT_<n> shows their order
+    # The order matters, because PYSWARM_MOUNT_<n> numbers the mounts.
+    mounts: tuple[Mount, ...] = ()
     """Volumes and other mounts."""
     secrets: tuple[SecretReference, ...] = unordered()
     """The secrets that the task receives."""
@@ -232,7 +233,7 @@ class ContainerSpec(Spec):
     stop_grace_period: float | None = None
     """The seconds between that signal and SIGKILL. None means 10."""
     healthcheck: Healthcheck | None = None
-    """The health check. None means the image's."""
+    """The health check. None means the image's health check."""
     tty: bool = False
     """Whether the task gets a pseudo-terminal."""
     open_stdin: bool = False

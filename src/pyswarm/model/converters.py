@@ -1,9 +1,9 @@
 """Converts an application's values to plain data and back, by their type hints.
 
 This is the one conversion behind objects, statuses and ``cluster.call``. :func:`to_data` reads its
-own output back and compares it with the value, so a value either returns equal and of the same
-type, or is refused with the path of the field. The data never names a class to import: a reader
-builds only built-in classes and those that its own hints declare.
+own output back and compares it with the value, so a value is either read back equal and with the
+same type, or rejected with the path of the field. The data never names a class to import: a reader
+builds only built-in classes and the classes that its own hints declare.
 
 There is a small converter class for each kind of hint. Where a hint admits several classes, the
 converter adds a tag (:mod:`pyswarm.model.type_tags`).
@@ -186,7 +186,7 @@ _ALSO_ACCEPTED: dict[type, tuple[type, ...]] = {
     date: (datetime,),
     PurePath: (type(Path()), PurePosixPath),
 }
-"""The built-in classes that type checkers accept in place of another."""
+"""The built-in classes that type checkers accept in place of each key."""
 
 _ZONE_TAG = "datetime in "
 
@@ -262,7 +262,7 @@ class _Enum(_Choice):
     def read(self, data: Any) -> Any:
         try:
             return self._cls(_plain(data))
-        except ValueError:  # the member's value may not be plain data, as a tuple is not
+        except ValueError:  # the member's value may be a tuple or other non-plain data
             return super().read(data)
 
 
@@ -280,7 +280,7 @@ _ABSTRACT: dict[Any, type] = {
     abc.Mapping: dict,
     abc.MutableMapping: dict,
 }
-"""The class that is built for an abstract hint, unless a tag names another."""
+"""The class that is built for an abstract hint, unless a tag names another class."""
 
 
 def _class_named(tag: str, classes: Iterable[type], default: type) -> Any:
@@ -367,7 +367,7 @@ def _in_tagged_order(tag: str, data: dict[Any, Any]) -> dict[Any, Any]:
 
 
 def _class_name(tag: str) -> str:
-    """Return a tag without the details that follow its class, such as a time zone."""
+    """Return the class name in a tag, without details that follow it, such as a time zone."""
     return tag.partition(" ")[0]
 
 
@@ -460,11 +460,11 @@ class _Record:
     @cached_property
     def fields(self) -> list[_Field]:
         hints = field_hints(self._hint)
-        found = []
+        fields = []
         for name, keyword, fallback, is_required in self._declared():
             converter = _converter(hints.get(name, fallback), self._format)
-            found.append(_Field(name, keyword, converter, is_required))
-        return found
+            fields.append(_Field(name, keyword, converter, is_required))
+        return fields
 
     def _declared(self) -> list[tuple[str, str, Any, bool]]:
         if attrs.has(self._cls):
@@ -549,7 +549,7 @@ class _Model:
         except ValueError:  # Pydantic does not say which field it could not convert
             for name in self._cls.model_fields:
                 call_at_step(
-                    f".{name}", lambda one: value.model_dump(mode="json", include={one}), name
+                    f".{name}", lambda field: value.model_dump(mode="json", include={field}), name
                 )
             raise
 
@@ -566,7 +566,8 @@ class _Model:
             raise ConversionError(first["msg"], "".join(steps)) from None
 
     def _read_fields(self, data: Any) -> Any:
-        """Read what Pydantic writes but cannot read, such as enum keys with numeric values."""
+        """Read data that Pydantic writes but cannot read back, such as enum keys with numeric
+        values."""
         _expect(data, dict, self._cls.__name__)
         fields = dict(data)
         for name, field in self._cls.model_fields.items():
@@ -631,7 +632,8 @@ class _Untyped:
 
 class _Union:
     """Untagged data is read as the member that fits it best. The order of the members plays no
-    part, because Python considers ``A | B`` and ``B | A`` equal and caches one for the other."""
+    part, because Python considers ``A | B`` and ``B | A`` equal and may return either from its
+    cache."""
 
     def __init__(self, hint: Any, format: Format) -> None:
         self._hint = hint
@@ -653,8 +655,8 @@ class _Union:
 
     @cached_property
     def _keeps_integers(self) -> bool:
-        """Whether an integer stays one although the hint says float. Stored objects have always
-        been read that way, except for ``float | None``."""
+        """Whether an integer stays an integer although the hint says float. Stored objects have
+        always been read that way, except for ``float | None``."""
         classes = [cls for cls, _ in self._members if cls is not type(None)]
         return float in classes and len(classes) > 1
 

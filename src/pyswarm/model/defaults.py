@@ -11,8 +11,8 @@ failure. Swarm always waits 5 s."""
 STOP_GRACE_PERIOD = 10.0
 UPDATE_MONITOR = 30.0  # SwarmKit's updater uses this, although `docker inspect` shows 5 s
 ROLLBACK_MONITOR = 5.0
-UPDATE_TRIAL = 3.0  # how long the first new process must run before an update takes more slots
-OLD_TASK_TIMEOUT = 60.0  # how long a new task waits for the old one to stop
+UPDATE_TRIAL = 3.0  # how long the first new process must run before an update replaces more slots
+OLD_TASK_TIMEOUT = 60.0  # how long a new task waits for the old task to stop
 TASK_HISTORY = 5  # tasks kept for each slot
 DATA_PATH_PORT = 4789
 HEARTBEAT_PERIOD = 5.0

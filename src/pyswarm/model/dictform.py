@@ -1,9 +1,9 @@
 """Conversion of values to readable dicts for JSON and YAML, and back.
 
 Enums become words, bytes become base64, and defaults are left out. The dict has a ``format``
-number; a newer one is refused. Errors name the place (``$.task.container.env``). Log and wire use
-the smaller form of :mod:`pyswarm.model.wire`. The dict of a swarm contains its keys: protect it
-like the state directory.
+number; a newer format is rejected. Errors give the path of the field (``$.task.container.env``).
+The log and the messages between nodes use the smaller form of :mod:`pyswarm.model.wire`. The dict
+of a swarm contains its keys: protect it like the state directory.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def to_dict(value: object) -> dict[str, Json]:
 
 
 def from_dict(cls: type[T], data: Mapping[str, object]) -> T:
-    """Convert a dict to a value of class ``cls``. A missing ``format`` means the current one.
+    """Convert a dict to a value of class ``cls``. A missing ``format`` means the current format.
 
     Raises:
         InvalidArgument: the dict does not fit; the message has the path.
@@ -63,6 +63,7 @@ def from_dict(cls: type[T], data: Mapping[str, object]) -> T:
 
 
 def _own_format(cls: type) -> str:
+    """Return the key under which a class's own ``format`` field is stored in the dict."""
     return f"{cls.__name__.lower()}_format"
 
 
@@ -112,7 +113,8 @@ def _converter() -> Converter:
     converter.register_structure_hook(bytes, _read_bytes)
     converter.register_unstructure_hook(bytes, lambda raw: base64.b64encode(raw).decode())
     converter.register_structure_hook_func(_is_enum, _checked)
-    converter.register_structure_hook(Enum, _checked)  # older cattrs prefers its own to the above
+    # Older cattrs prefers its own hook to the above.
+    converter.register_structure_hook(Enum, _checked)
     converter.register_unstructure_hook_func(_is_enum, str)
     converter.register_structure_hook_func(_is_mapping, _checked)
     converter.register_unstructure_hook_func(_is_mapping, dict)
@@ -124,8 +126,8 @@ def _converter() -> Converter:
 def _checked(content: Any, hint: Any) -> Any:
     try:
         return content_converter(hint)(content)
-    except WrongKindError as wrong:
-        text = wrong.sentence or f"must be {wrong.wanted}, not {content!r}"
+    except WrongKindError as error:
+        text = error.sentence or f"must be {error.wanted}, not {content!r}"
         raise InvalidArgument(text) from None
 
 

@@ -49,8 +49,8 @@ class Difference:
 
 
 def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
-    """Yield the differences between two values. A part that one of them lacks is compared with that
-    part's defaults."""
+    """Yield the differences between two values. If only one of them has an optional part, that part
+    is compared with its defaults."""
     if old == new:
         return
     old, new = _or_defaults(old, type(new)), _or_defaults(new, type(old))
@@ -76,8 +76,8 @@ def _or_defaults(value: Any, cls: type) -> Any:
     """Return ``value``, or the defaults of class ``cls`` if it is None."""
     if value is not None or not attrs.has(cls):
         return value
-    is_free = all(field.default is not attrs.NOTHING for field in attrs.fields(cls))
-    return cls() if is_free else None
+    has_all_defaults = all(field.default is not attrs.NOTHING for field in attrs.fields(cls))
+    return cls() if has_all_defaults else None
 
 
 def _kind(value: Any) -> str:
@@ -131,23 +131,27 @@ def _keyed(path: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Di
     before = {KEYS[type(entry)](entry): entry for entry in old}
     after = {KEYS[type(entry)](entry): entry for entry in new}
     for key in dict.fromkeys([*before, *after]):
-        was, now = before.get(key), after.get(key)
-        if was is None or now is None or format_value(was) != format_value(now):
+        old_entry, new_entry = before.get(key), after.get(key)
+        if (
+            old_entry is None
+            or new_entry is None
+            or format_value(old_entry) != format_value(new_entry)
+        ):
             yield Difference(
                 path,
-                "" if was is None else format_value(was),
-                "" if now is None else format_value(now),
+                "" if old_entry is None else format_value(old_entry),
+                "" if new_entry is None else format_value(new_entry),
             )
         else:
-            yield from differences(was, now, f"{path} {format_value(now)}")
+            yield from differences(old_entry, new_entry, f"{path} {format_value(new_entry)}")
 
 
 def _items(path: str, old: list[str], new: list[str]) -> Iterator[Difference]:
     """Compare entries without keys. If only their order changed, both lists are shown whole."""
-    gone, added = Counter(old) - Counter(new), Counter(new) - Counter(old)
-    if not gone and not added:
+    removed, added = Counter(old) - Counter(new), Counter(new) - Counter(old)
+    if not removed and not added:
         yield Difference(path, ", ".join(old), ", ".join(new))
-    for entry in gone.elements():
+    for entry in removed.elements():
         yield Difference(path, old=entry)
     for entry in added.elements():
         yield Difference(path, new=entry)

@@ -22,8 +22,8 @@ MOVES_FORMAT = 2
 
 def check_drain_order(spec: NodeSpec, before: NodeSpec, format: int) -> None:
     """Check the node's label. Raises ``InvalidArgument`` if it is not an update order, and
-    ``FailedPrecondition`` if it is new and some managers, which only know ``format``, would ignore
-    it.
+    ``FailedPrecondition`` if the label was just set to start-first and the swarm's storage
+    ``format`` shows that some managers are too old to follow it.
     """
     order = spec.labels.get(DRAIN_ORDER)
     words = [str(order) for order in UpdateOrder]
@@ -46,5 +46,5 @@ def stays_for_successor(task: Task, service: Service | None, node: Node | None) 
     if task.state is not TaskState.RUNNING or task.desired_state is not TaskState.RUNNING:
         return False
     update = service.spec.update
-    own = UpdateOrder.STOP_FIRST if update is None else update.order
-    return node.spec.labels.get(DRAIN_ORDER, str(own)) == str(UpdateOrder.START_FIRST)
+    service_order = UpdateOrder.STOP_FIRST if update is None else update.order
+    return node.spec.labels.get(DRAIN_ORDER, str(service_order)) == str(UpdateOrder.START_FIRST)

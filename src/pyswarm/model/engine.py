@@ -68,9 +68,9 @@ class Command:
     env: tuple[str, ...] = attrs.field(default=(), repr=False)
     """Changes to the task's environment: ``NAME=value``, or ``NAME`` to remove a variable."""
     user: str = ""
-    """``user:group``; "" for that of the task."""
+    """``user:group``; "" means the task's user."""
     directory: str = ""
-    """The working directory; "" for that of the task."""
+    """The working directory; "" means the task's working directory."""
     tty: bool = False
     """Whether all three streams are one terminal."""
     size: tuple[int, int] = (0, 0)

@@ -5,9 +5,10 @@ reader knows it. Each version of pyswarm has a *format* number, :data:`FORMAT`. 
 2 added is declared with ``attrs.field(default=…, metadata=since(2))``.
 
 - A node reports its format in its description, as an engine label, which every version accepts.
-- ``Swarm.format`` is what all managers can read. The leader raises it as soon as they can.
-- A transaction leaves out newer fields (:func:`within`), which keep their defaults until then. A
-  request that sets such a field is refused, with the name of the field.
+- ``Swarm.format`` is the newest format that all managers can read. The leader raises it as soon as
+  they all support a newer format.
+- A transaction leaves out newer fields (:func:`within`), which keep their defaults until the format
+  is raised. A request that sets such a field is refused, with the name of the field.
 - A message to an agent leaves out the fields that are newer than the agent's format.
 """
 
@@ -40,11 +41,12 @@ SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
 
 def introduced(description: NodeDescription) -> NodeDescription:
-    """Return ``description`` with this node's format and version, unless it has a format."""
+    """Return ``description`` with labels for this node's format and version, unless it has a format
+    label already."""
     if FORMAT_LABEL in description.engine_labels:
         return description
-    own = {FORMAT_LABEL: str(FORMAT), VERSION_LABEL: __version__}
-    labels = FrozenDict(sorted({**description.engine_labels, **own}.items()))
+    added = {FORMAT_LABEL: str(FORMAT), VERSION_LABEL: __version__}
+    labels = FrozenDict(sorted({**description.engine_labels, **added}.items()))
     return attrs.evolve(description, engine_labels=labels)
 
 
@@ -55,6 +57,7 @@ def version_of(description: NodeDescription | None) -> str:
 
 
 def format_of(description: NodeDescription | None) -> int:
+    """Return the format that a node reports, or 1 if it reports none."""
     label = description.engine_labels.get(FORMAT_LABEL, "") if description is not None else ""
     return int(label) if label.isdecimal() else 1
 
@@ -130,7 +133,7 @@ def _newer_fields(cls: type, format: int) -> tuple[tuple[str, Any], ...]:
 
 @cache
 def _nested_fields(cls: type, format: int) -> tuple[str, ...]:
-    """Return the fields that may contain values with such fields."""
+    """Return the fields whose values may themselves have fields newer than ``format``."""
     hints = typing.get_type_hints(cls)
     names = [field.name for field in attrs.fields(cast("Any", cls))]
     return tuple([name for name in names if _has_newer_fields(hints[name], format)])

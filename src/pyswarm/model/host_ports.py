@@ -10,7 +10,7 @@ from pyswarm.model.specs import EndpointSpec, PortConfig
 from pyswarm.model.states import Protocol, PublishMode, UpdateOrder
 
 AUTO = "auto"
-"""An additional update order: start-first, unless a new task may not fit beside the old one."""
+"""An additional update order: start-first, unless a new task may not fit beside the old task."""
 
 
 def fixed_host_ports(endpoint: EndpointSpec | None) -> tuple[tuple[int, Protocol], ...]:
@@ -32,6 +32,7 @@ def auto_order(endpoint: EndpointSpec | None, *, has_node_limit: bool = False) -
 
 
 def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
-    """Return the ports in a task's ``port_status`` that its node publishes. The others have no
-    published port: there the task listens in the network that it shares with its host."""
+    """Return the ports in a task's ``port_status`` that its node publishes. The other entries have
+    no published port: the task listens on them directly, in the network that it shares with its
+    host."""
     return tuple([port for port in ports if port.published_port])

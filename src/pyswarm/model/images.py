@@ -2,7 +2,7 @@
 
 The first part is a domain if it has a dot, a port or a capital letter, or is ``localhost``.
 Otherwise the image is on Docker Hub, under ``library/`` if the path has one part. Docker shows the
-short form: ``docker.io/library/busybox`` is ``busybox``. Without tag and digest, the tag is
+short form: ``docker.io/library/busybox`` is ``busybox``. Without a tag or digest, the tag is
 ``latest``.
 """
 

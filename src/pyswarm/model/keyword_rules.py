@@ -96,12 +96,12 @@ def label(name: str, convert: Convert = str) -> Rule:
 
 
 def optional(convert: Convert) -> Convert:
-    """Return a conversion like ``convert`` that lets None pass."""
+    """Return a conversion that applies ``convert`` to every argument except None."""
     return lambda argument: None if argument is None else convert(argument)
 
 
 def each(keyword: str, convert: Convert) -> Convert:
-    """Return the conversion of a list whose elements ``convert`` converts."""
+    """Return a conversion that applies ``convert`` to each element of a list."""
     return lambda argument: tuple(map(convert, _elements(keyword, argument)))
 
 
@@ -183,7 +183,7 @@ def _object(handle: Any) -> Any:
 
 
 def _labels(spec: ServiceSpec, options: Options, key: str) -> object:
-    """Replace the user's labels, and keep those that are settings."""
+    """Replace the user's labels, and keep the labels that are settings."""
     labels = options[key]
     if not isinstance(labels, Mapping):
         raise InvalidArgument(
@@ -246,13 +246,15 @@ def _log_driver(spec: ServiceSpec, options: Options, key: str) -> object:
 
 
 def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
-    """Return the rule for a keyword such as ``update``, and for those of its fields
+    """Return the rule for a keyword such as ``update``, and for the keywords of its fields
     (``update_delay``). Fields that are not named keep their values."""
     prefix, names = path[-1], tuple(attrs.fields_dict(cls))
 
     def compute(spec: ServiceSpec, options: Options, key: str) -> object:
         whole = options.get(prefix, value_at(spec, path))
-        fields = {one: options[f"{prefix}_{one}"] for one in names if f"{prefix}_{one}" in options}
+        fields = {
+            name: options[f"{prefix}_{name}"] for name in names if f"{prefix}_{name}" in options
+        }
         if isinstance(whole, Mapping):
             fields = {**whole, **fields}
             whole = cls()

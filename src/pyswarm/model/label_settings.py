@@ -22,7 +22,7 @@ DIGITS_MAX = 9  # the maximum digits in a number of slots; no service has a bill
 SCHEDULE = "pyswarm.schedule"  # when a job runs: a cron expression
 TIMEZONE = "pyswarm.schedule.timezone"
 OVERLAP = "pyswarm.schedule.overlap"
-"""What happens if a run is due while the previous one has not ended."""
+"""What happens if a run is due while the previous run has not ended."""
 
 OVERLAPS = ("skip", "replace", "allow")
 
@@ -31,7 +31,8 @@ SETTINGS: tuple[str, ...] = (PAUSE_AFTER, SCHEDULE, TIMEZONE, OVERLAP, *POLICY_L
 
 _JOBS = (ReplicatedJob, GlobalJob)
 _FAMILIES = ("pyswarm.update.", "pyswarm.scheduling.", SCHEDULE)
-"""Labels with these prefixes are settings: a mistyped one is refused, as it would do nothing."""
+"""Labels with these prefixes are settings: an unknown label among them is rejected, since it is a
+typo that would have no effect."""
 
 
 def own_settings(labels: Labels) -> dict[str, str]:
@@ -63,7 +64,7 @@ def pause_after(spec: ServiceSpec) -> int:
 
 
 def schedule_of(spec: ServiceSpec) -> Schedule | None:
-    """Return the job's schedule; None for one that runs as soon as it is created or updated."""
+    """Return the job's schedule; None for a job that runs as soon as it is created or updated."""
     if SCHEDULE not in spec.labels or not isinstance(spec.mode, _JOBS):
         return None
     return known_schedule(spec.labels[SCHEDULE], spec.labels.get(TIMEZONE, "UTC"))
@@ -107,8 +108,8 @@ def _check_schedule(spec: ServiceSpec) -> None:
     if (overlap := overlap_of(spec)) not in OVERLAPS:
         raise InvalidArgument(f"{OVERLAP}: expected {', '.join(OVERLAPS)}, not {overlap!r}")
     mode = spec.mode
-    is_slow = isinstance(mode, ReplicatedJob) and mode.max_concurrent < _completions(mode)
-    if overlap == "allow" and is_slow:
+    runs_in_batches = isinstance(mode, ReplicatedJob) and mode.max_concurrent < _completions(mode)
+    if overlap == "allow" and runs_in_batches:
         raise InvalidArgument(
             f"{OVERLAP}: runs can overlap only if all tasks of a run start together",
             hint="set max_concurrent to the number of replicas",

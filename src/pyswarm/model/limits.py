@@ -83,7 +83,8 @@ COMPLETIONS = Limit("completions of a job", 1_000_000)
 """The completed tasks of a job stay in the store."""
 
 PORTS = Limit("published ports", 16_384, "publish fewer ports, or use the host network")
-"""All dynamic ports, which media relays publish. Every node opens a socket for each port."""
+"""The size of the dynamic port range, all of which a media relay may publish. Every node opens a
+socket for each port."""
 
 # Each of these items is checked within the request's turn, and set up for every task.
 VARIABLES = Limit("environment variables", 20_000)
@@ -105,7 +106,7 @@ ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
 OUTPUT_BYTES_MAX = 16 * MIB
 """The result of a ``run`` or ``call`` keeps at most this many bytes from the end of each stream."""
 
-KEEP_OUTPUT = "pyswarm.keep-output"  # the label that marks the service of such a job
+KEEP_OUTPUT = "pyswarm.keep-output"  # the label that marks the service of a ``run`` or ``call``
 
 LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
 

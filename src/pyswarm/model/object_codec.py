@@ -1,9 +1,9 @@
 """The JSON in which the specs and statuses of an application's objects are stored.
 
 Versions of an application share objects during a rolling upgrade. A field that the stored JSON
-lacks gets its default, and a field that the class lacks is ignored. To write such fields back, an
-update compares the stored JSON with the result of decoding and encoding it again. Fields that are
-lost on the way are unknown to this class.
+lacks gets its default, and a field that the class lacks is ignored. To preserve the ignored fields,
+an update compares the stored JSON with the result of decoding and encoding it again. The fields
+that this round trip loses are unknown to the class, and are written back unchanged.
 
 Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
 an unknown field when they change the data, so the tags come with a checksum of the data that they
@@ -207,14 +207,15 @@ def _with_unknown(new: Any, stored: Any, known: Any) -> Any:
 
 
 def _items_with_unknown(new: list[Any], stored: list[Any], known: list[Any]) -> list[Any]:
-    """Pair each new item with an equal old one, or else with the unpaired one at its position."""
-    places: dict[str, list[int]] = {}
-    for place in reversed(range(len(known))):
-        places.setdefault(_text(known[place]), []).append(place)
-    origins = [equal.pop() if (equal := places.get(_text(item))) else None for item in new]
-    unpaired = {place for rest in places.values() for place in rest}
+    """Add the unknown fields to each item of a list. Each new item is paired with an equal old
+    item, or else with the unpaired old item at its position."""
+    positions: dict[str, list[int]] = {}
+    for position in reversed(range(len(known))):
+        positions.setdefault(_text(known[position]), []).append(position)
+    origins = [equal.pop() if (equal := positions.get(_text(item))) else None for item in new]
+    unpaired = {position for rest in positions.values() for position in rest}
     merged = []
-    for place, (item, origin) in enumerate(zip(new, origins, strict=True)):
-        old = place if origin is None and place in unpaired else origin
+    for position, (item, origin) in enumerate(zip(new, origins, strict=True)):
+        old = position if origin is None and position in unpaired else origin
         merged.append(item if old is None else _with_unknown(item, stored[old], known[old]))
     return merged

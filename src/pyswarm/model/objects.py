@@ -54,8 +54,8 @@ NO_READING = "configured logging driver does not support reading"
 class Sealed:
     """An encrypted payload, as in store, log and snapshots.
 
-    ``digest`` is keyed: payloads that are equal under one key have equal digests. ``length`` is
-    that of the plain payload in bytes.
+    ``digest`` is keyed: payloads that are equal under one key have equal digests. ``length`` is the
+    size of the decrypted payload in bytes.
     """
 
     key_id: int
@@ -97,7 +97,7 @@ class Endpoint:
     spec: EndpointSpec = EndpointSpec()
     """The endpoint spec that they were allocated for."""
     ports: tuple[PortConfig, ...] = ()
-    """The published ports, including those that the swarm chose."""
+    """The published ports, including the ports that the swarm chose."""
     virtual_ips: tuple[VirtualIP, ...] = ()
     """One address for each of the service's networks."""
 
@@ -137,13 +137,13 @@ class JobStatus:
     """For a job on a schedule: every run that was due up to this wall-clock time was started or
     missed. So no run is started twice, even after a change of leader."""
     missed: int = attrs.field(default=0, metadata=since(2))
-    """The runs that were due and did not take place."""
+    """The number of runs that were due and did not take place."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class Service(Serializable):
-    """A service: its current spec, the previous one for a rollback, and the state of both."""
+    """A service: its current spec, its previous spec for a rollback, and the state of both."""
 
     id: str
     """The unique id."""
@@ -171,12 +171,12 @@ class Service(Serializable):
     """Whether the service is being removed."""
     spec_written: int = 0
     """The version at which the current spec was written, by a user or a rollback. A caller that has
-    read this version or a later one knows the spec."""
+    read this or a later version knows the spec."""
     after: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(2))
     """The conditions for its first tasks: (id of a service, ``started``, ``healthy`` or
     ``completed``). Empty once the tasks may start."""
     placement_format: int = attrs.field(default=1, metadata=since(2))
-    """The format that a manager must know to place its tasks: an older one would ignore some of
+    """The format that a manager must know to place its tasks: an older manager would ignore some of
     the constraints, and cannot read this field."""
     set_aside: str = attrs.field(default="", metadata=since(3))
     """The error for which the leader has stopped managing this service; "" normally. Its tasks keep
@@ -185,7 +185,7 @@ class Service(Serializable):
     slot_nodes: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """For a sticky service, the id of the node that each slot returns to, from slot 1 on."""
     owner: str = attrs.field(default="", metadata=since(3))
-    """The id of the object whose controller created this one, and with which it is removed."""
+    """The id of the object whose controller created this object. Removing the owner removes it."""
 
 
 @value
@@ -287,7 +287,7 @@ class Task(Serializable):
     start_after: float = 0.0
     """The cluster time at which its restart delay ends."""
     replaces: str = ""
-    """The id of the task that must stop before this one starts."""
+    """The id of the task that must stop before this task starts."""
     origin: TaskOrigin = TaskOrigin.CREATED
     """Why the task was created."""
     service_name: str = ""
@@ -309,20 +309,20 @@ class Task(Serializable):
     failures: tuple[Failure, ...] = attrs.field(default=(), metadata=since(2))
     """Recent failures in this slot, for the scheduler: the tasks themselves may be deleted."""
     failed_before: int = attrs.field(default=0, metadata=since(2))
-    """How many tasks of this slot failed in a row before this one."""
+    """How many tasks of this slot failed in a row before this task."""
     takes_over: str = attrs.field(default="", metadata=since(2))
-    """The task that keeps running until this one runs."""
+    """The task that keeps running until this task runs."""
     move_to: str = attrs.field(default="", metadata=since(2))
     """The node to which a rebalance moves the task."""
     queued_at: float = attrs.field(default=0.0, metadata=since(4))
-    """When the slot first waited for a node, if this task replaces another one; otherwise 0."""
+    """When the slot first waited for a node, if this task replaces another task; otherwise 0."""
     kept_room: KeptRoom | None = attrs.field(default=None, metadata=since(4))
     """The resources that the slot keeps reserved until this task has a node."""
     reserved_on: str = attrs.field(default="", metadata=since(4))
     """The node on which the scheduler has reserved resources for this task, which is still
     pending."""
     crash_counts_until: float = attrs.field(default=0.0, metadata=since(4))
-    """The cluster time until which the crash of the task before this one makes the service
+    """The cluster time until which the crash of this task's predecessor makes the service
     unhealthy, or 0. The crashed task itself may be deleted."""
     is_in_replicated_job: bool = attrs.field(default=False, metadata=since(4))
     """Whether its service is a replicated job, whose slots are numbered from 0."""
@@ -428,7 +428,8 @@ class NodeDescription:
 @value
 @attrs.frozen(weakref_slot=False)
 class ManagerStatus:
-    """A manager as a Raft member. Leadership and reachability are added to answers only."""
+    """A manager as a Raft member. Leadership and reachability are not stored; they are only added
+    to API responses."""
 
     member_id: int
     addr: str = ""
@@ -453,7 +454,7 @@ class Node(Serializable):
     updated_at: float = 0.0
     """When it last changed, in seconds since the epoch."""
     role: Role = Role.WORKER
-    """The role that the node has now. ``spec.desired_role`` is the one that it should have."""
+    """The role that the node has now. ``spec.desired_role`` is the role that it should have."""
     description: NodeDescription | None = None
     """What the node reports about itself. It is None until its first session."""
     state: NodeState = NodeState.UNKNOWN
@@ -471,8 +472,8 @@ class Node(Serializable):
     down_at: float = 0.0
     """When it was marked down, in seconds since the epoch."""
     left_seat: bool = False
-    """Whether this manager has left the swarm and the Raft group. As in Docker, it is listed as an
-    unreachable manager until it is demoted."""
+    """Whether this manager has left the swarm and given up its Raft membership (its "seat"). As in
+    Docker, it is listed as an unreachable manager until it is demoted."""
 
     @property
     def hostname(self) -> str:
@@ -521,7 +522,7 @@ class Network(Serializable):
     pending_delete: bool = False
     """Whether the network is being removed."""
     owner: str = attrs.field(default="", metadata=since(3))
-    """The id of the object whose controller created this one, and with which it is removed."""
+    """The id of the object whose controller created this object. Removing the owner removes it."""
     ipam_error: str = attrs.field(default="", metadata=since(3))
     """Why a custom IPAM driver has not leased subnets yet; "" unless its last call failed."""
 
@@ -556,9 +557,10 @@ class Secret(Serializable):
     internal: bool = False
     """Docker's flag for a secret that the swarm created for itself."""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """The name that stack files use for the secret, if another version of it has that name."""
+    """If this is one of several versions of a stack's secret: the name that stack files use for it,
+    which another version has at present."""
     owner: str = attrs.field(default="", metadata=since(3))
-    """The id of the object whose controller created this one, and with which it is removed."""
+    """The id of the object whose controller created this object. Removing the owner removes it."""
 
 
 @value
@@ -579,9 +581,10 @@ class Config(Serializable):
     updated_at: float = 0.0
     """When it last changed, in seconds since the epoch."""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """The name that stack files use for the config, if another version of it has that name."""
+    """If this is one of several versions of a stack's config: the name that stack files use for it,
+    which another version has at present."""
     owner: str = attrs.field(default="", metadata=since(3))
-    """The id of the object whose controller created this one, and with which it is removed."""
+    """The id of the object whose controller created this object. Removing the owner removes it."""
 
 
 @value
@@ -701,7 +704,7 @@ class Resource(Serializable):
     pending_delete: bool = attrs.field(default=False, metadata=since(3))
     """Whether the object was removed, and waits for its finalizer."""
     owner: str = attrs.field(default="", metadata=since(3))
-    """The id of the object whose controller created this one, and with which it is removed."""
+    """The id of the object whose controller created this object. Removing the owner removes it."""
     running_since: float = attrs.field(default=0.0, metadata=since(4))
     """When the controller's present call began, if that call is taking long; otherwise 0."""
 
@@ -709,7 +712,7 @@ class Resource(Serializable):
 @value
 @attrs.frozen(weakref_slot=False)
 class Lock(Serializable):
-    """The holder of a lock, or one of its waiters."""
+    """One caller's claim on a lock: the caller either holds the lock or waits for it."""
 
     id: str
     """The unique id."""
@@ -743,7 +746,7 @@ class Lock(Serializable):
 @trusted_value
 @attrs.frozen(weakref_slot=False)
 class RequestRecord(Serializable):
-    """The record of an applied request, by which a retry is recognised; kept for 10 minutes.
+    """The record of an applied request, which is kept for 10 minutes to recognise a retry.
 
     ``written`` lists what it wrote as (kind, id, version). ``error`` is its encoded error if it
     failed.

@@ -55,14 +55,14 @@ def parse_duration(text: str | float) -> float:
     sign, rest = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
     if rest == "0":
         return 0.0
-    nanoseconds = place = 0  # whole nanoseconds, as in Go, so that the sum is exact
-    while place < len(rest):
-        part = _duration_part.match(rest, place)
+    nanoseconds = position = 0  # whole nanoseconds, as in Go, so that the sum is exact
+    while position < len(rest):
+        part = _duration_part.match(rest, position)
         if part is None:
             break
         nanoseconds += round(float(part[1]) * _UNIT_NANOSECONDS[part[2]])
-        place = part.end()
-    if not rest or place < len(rest):
+        position = part.end()
+    if not rest or position < len(rest):
         raise InvalidArgument(
             f'time: invalid duration "{text}"', hint='write it like "1m30s" or "500ms"'
         )
@@ -181,7 +181,8 @@ OPERATING_SYSTEMS = (
     *("linux", "windows", "darwin", "macos", "freebsd", "netbsd", "openbsd", "dragonfly"),
     *("solaris", "illumos", "aix", "android", "zos", "wasi", "wasip1"),
 )
-"""The words that are a platform by themselves. Any other, such as ``amd64``, would fit no node."""
+"""The names that are accepted as a platform without an architecture. Any other single word, such as
+``amd64``, would match no node."""
 
 
 def parse_platform(text: str | Platform) -> Platform:
@@ -278,7 +279,8 @@ def _mode(text: str) -> int:
 
 
 def tmpfs_options(text: str) -> list[list[str]]:
-    """Parse ``TmpfsOptions.options``: pairs in JSON, or mount's own ``key=value,flag``."""
+    """Parse ``TmpfsOptions.options``: pairs in JSON, or the syntax of mount(8),
+    ``key=value,flag``."""
     if text.startswith("["):
         pairs: list[list[str]] = json.loads(text)
         return pairs

@@ -2,8 +2,9 @@
 
 ``uname`` reports ``x86_64``, ``aarch64`` and ``armv7l``; images use Go's names ``amd64``, ``arm64``
 and ``arm/v7``. Both are normalised to Go's name and a numeric variant. A machine runs images for
-its own variant and older ones, and a 64-bit machine also those for the 32 bits of its family. An
-image for ``arm`` without a variant is accepted on any ``arm`` machine.
+its own variant and for older variants. A 64-bit machine also runs images for the 32-bit
+architecture of its family. An image for ``arm`` without a variant is accepted on any ``arm``
+machine.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ PLAIN_VARIANTS = {"amd64": (1,), "arm64": (8,), "arm": (7,)}
 """The variant of a machine that reports none."""
 
 ALSO_RUNS: dict[str, tuple[str, Variant]] = {"amd64": ("386", ()), "arm64": ("arm", (8,))}
-"""The 32-bit architecture that a 64-bit one also runs, and up to which variant."""
+"""The 32-bit architecture that a 64-bit architecture also runs, and up to which variant."""
 
 CACHE_MAX = 1024  # cached names; a swarm has a handful
 

@@ -42,7 +42,8 @@ class Policy:
     priority: int = 0
     is_gang: bool = False
     gang_size: int = 0
-    """The tasks that must run together; 0 for a job, whose gang is all its unfinished tasks."""
+    """The number of tasks that must run together; 0 for a job, whose gang is all its unfinished
+    tasks."""
     is_sticky: bool = False
     tolerations: tuple[str, ...] = ()
     affinities: tuple[tuple[str, int], ...] = ()
@@ -53,8 +54,8 @@ NO_POLICY = Policy()
 
 
 def policy_of(spec: ServiceSpec) -> Policy:
-    """Return a service's policies. Malformed labels, which an older version stored, count as
-    none."""
+    """Return a service's policies. If an older version has stored a malformed label, the service
+    has no policies."""
     if spec.labels and any(label in spec.labels for label in POLICY_LABELS):
         with suppress(InvalidArgument):
             return parse_policy(spec)

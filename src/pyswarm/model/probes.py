@@ -11,7 +11,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.specs import Healthcheck, ServiceSpec
 
 FORMS = ("TCP", "HTTP")
-PROBES_FORMAT = 3  # the format that introduced them
+PROBES_FORMAT = 3  # the format that introduced probes
 
 _READY = re.compile(r"(tcp|http):(\d+)(/.*)?", re.IGNORECASE)
 _PORT = re.compile(r"[1-9][0-9]{0,4}")
@@ -24,7 +24,7 @@ def is_probe(check: Healthcheck | None) -> bool:
 
 
 def has_probe(spec: object) -> bool:
-    """Return whether ``spec`` is that of a service with a TCP or HTTP probe."""
+    """Return whether ``spec`` is the spec of a service with a TCP or HTTP probe."""
     container = spec.task.container if isinstance(spec, ServiceSpec) else None
     return container is not None and is_probe(container.healthcheck)
 

@@ -1,7 +1,7 @@
 """Reads and rewrites the references of a service's spec to networks, secrets and configs.
 
 Secrets and configs are identified by their ids. Their names may change, as a version of a stack's
-secret can take the name of the previous one. Specs that were written earlier still have the old
+secret can take the name of the previous version. Specs that were written earlier still have the old
 names.
 """
 
@@ -57,7 +57,7 @@ def with_id_and_name(reference: Any, id: str, name: str) -> Any:
 
 
 def references(spec: TaskSpec) -> tuple[Reference, ...]:
-    """Return the references to secrets, then those to configs."""
+    """Return the references to secrets, followed by the references to configs."""
     container = spec.container
     return () if container is None else (*container.secrets, *container.configs)
 
@@ -84,8 +84,8 @@ def with_networks(spec: ServiceSpec, target_of: Callable[[str], str]) -> Service
 
 
 def with_references(spec: TaskSpec, change: Callable[[Any], Any]) -> TaskSpec:
-    """Return ``spec`` with ``change(reference)`` for each secret and config, also where a Windows
-    account refers to a config; the same object if nothing changes."""
+    """Return ``spec`` with ``change(reference)`` for each secret and config, including the config
+    that a Windows credential spec refers to. If nothing changes, ``spec`` itself is returned."""
     container = spec.container
     if container is None:
         return spec
@@ -131,7 +131,7 @@ def is_file_target(target: str) -> bool:
 
 def check_files(kind: str, references: Iterable[Reference]) -> None:
     """Check that each reference is complete and that no two have the same file. A secret and a
-    config may, since their roots differ."""
+    config may have the same target, since their root directories differ."""
     name_by_file: dict[str, str] = {}
     for reference in references:
         _, id, name, file = reference_parts(reference)

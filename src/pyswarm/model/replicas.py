@@ -27,7 +27,7 @@ class ReplicaPolicy:
     is_elastic: bool = False
     is_listed: bool = True
     """Whether ``peers`` covers this replica. If not, it gets no vote: the listed replicas could
-    otherwise found a second swarm while this one keeps the first alive."""
+    otherwise found a second swarm while this replica keeps the first swarm alive."""
     availability: Availability = Availability.ACTIVE
     """The availability with which the replica joins again after a removal."""
     remove_after_s: float = REMOVE_AFTER_S
@@ -70,7 +70,7 @@ def is_replica(node: Node | None) -> bool:
 
 
 def has_stopped(node: Node) -> bool:
-    """Return whether a node has announced that it stops, or is down for lack of heartbeats. One
+    """Return whether a node has announced that it stops, or is down for lack of heartbeats. A node
     that is down only because its executor has failed still serves as a manager."""
     if node.state is NodeState.DOWN:
         return node.description is None or OUTAGE_LABEL not in node.description.engine_labels

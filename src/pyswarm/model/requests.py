@@ -95,20 +95,21 @@ class CreateSecret:
     payload: Sealed | None = None
     id: str = ""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """The name that stack files use for the secret, if another version of it has that name."""
+    """If this is a new version of a stack's secret: the name that stack files use for it, which
+    another version has at present."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateSecret:
-    """Change a secret's labels. Its name can only become its ``version_of``; a secret that has this
-    name gets the old one in exchange."""
+    """Change a secret's labels. Its name can only become its ``version_of``; another secret that
+    has that name then gets this secret's old name in exchange."""
 
     id: str
     version: int
     labels: Labels = no_labels
     name: str = attrs.field(default="", metadata=since(2))
-    """The new name; "" keeps the current one."""
+    """The new name; "" keeps the current name."""
 
 
 @value
@@ -296,7 +297,7 @@ class RemoveNode:
 @attrs.frozen(weakref_slot=False)
 class UpdateSwarm:
     """Change the swarm's settings, and rotate to new tokens and keys. "" or None keeps the current
-    one."""
+    token or key."""
 
     version: int
     spec: SwarmSpec
@@ -319,7 +320,7 @@ class RemoveTask:
 @value
 @attrs.frozen(weakref_slot=False)
 class MoveTasks:
-    """Move tasks, as (task id, node id). Those that can no longer move are left out."""
+    """Move tasks, as (task id, node id). Tasks that can no longer move are skipped."""
 
     moves: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(2))
 
@@ -351,7 +352,7 @@ class LeaveNode:
 class AcquireLock:
     """Take the lock ``name``. If it is held, join its queue, or fail unless ``wait`` is set.
 
-    The caller draws ``id``, so that it can withdraw even if it never gets an answer.
+    The caller generates ``id``, so that it can withdraw even if it never gets an answer.
     """
 
     id: str = attrs.field(default="", metadata=since(3))
@@ -413,7 +414,7 @@ class Together:
 
     steps: tuple[Step, ...] = attrs.field(default=(), metadata=since(2))
     stack: str = attrs.field(default="", metadata=since(2))
-    """If set, the steps are a deployment of this stack, and those in ``back`` undo them."""
+    """If set, the steps are a deployment of this stack, and the steps in ``back`` undo them."""
     back: tuple[Step, ...] = attrs.field(default=(), metadata=since(2))
     expect: tuple[tuple[str, str, int], ...] = attrs.field(default=(), metadata=since(3))
     """Objects that must be unchanged before the first step, as (kind, id, version)."""

@@ -1,4 +1,4 @@
-"""Compares a value with what was read back from its data."""
+"""Checks that a value survives a round trip: conversion to plain data and back."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import attrs
 
 
 class ConversionError(Exception):
-    """A value cannot be converted. Callers turn this into the error that suits them.
+    """A value cannot be converted. Callers turn this into a public error.
 
     The message never contains the value, which may be a password.
     """
@@ -82,7 +82,8 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
     elif is_model(cls):
         fields, fields_back = _model_fields(value), _model_fields(back)
         for name in fields | fields_back:
-            # Pydantic does not validate defaults, so it reads that of ``ratio: float = 0`` as 0.0.
+            # Pydantic does not validate defaults, so the default of ``ratio: float = 0`` is read
+            # back as 0.0.
             is_default = name not in value.model_fields_set
             if is_default and fields.get(name) == fields_back.get(name):
                 continue

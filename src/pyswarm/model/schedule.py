@@ -4,9 +4,9 @@ All functions are pure. Times are seconds since the epoch, and a schedule is *du
 seconds. cronsim evaluates the expression as Debian's cron does, also where clocks are changed:
 
 - A job at fixed times (``30 2 * * *``) runs once a day. If its time does not exist, it runs at the
-  first minute that does. If its time comes twice, it runs at the first.
+  first minute that does. If its time occurs twice, it runs at the first occurrence.
 - A job whose minute or hour begins with ``*`` follows elapsed time. It skips an hour that does not
-  exist, and runs in both if an hour comes twice.
+  exist, and runs both times if an hour occurs twice.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ NICKNAMES = {
     "@annually": "0 0 1 1 *",
 }
 
-# The maximum length of an expression: several times that of the longest useful one.
+# The maximum length of an expression: several times more than any useful expression.
 LENGTH_MAX = 200
 LATE_MAX_S = 300.0
 """The maximum delay of a run. It allows for a change of leader, which takes seconds, and for a
@@ -49,7 +49,7 @@ restart of the managers, which takes minutes. A run that would be later counts a
 
 MISSED_COUNT_MAX = 100
 """The maximum number of missed runs that are counted at once, to bound the work after a long
-time."""
+outage."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -67,7 +67,7 @@ class Schedule:
 
     def due(self, since: float, now: float) -> tuple[float | None, int]:
         """Return the last due time after ``since`` and up to ``now``, and the number of missed
-        runs. The time is None if there is none, or if it is too late to run it."""
+        runs. The time is None if no run was due, or if it is too late to start that run."""
         times = list(islice(takewhile(lambda at: at <= now, self._times(since)), MISSED_COUNT_MAX))
         if len(times) == MISSED_COUNT_MAX:
             recent = self._times(max(times[-1], now - LATE_MAX_S))
@@ -105,9 +105,9 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
             f"schedule {cron[:LENGTH_MAX]!r}: expected five fields ({names}), not {amount}",
             hint="every 15 minutes is */15 * * * *",
         )
-    for place, (text, (name, range_)) in enumerate(zip(fields, FIELDS, strict=True)):
+    for position, (text, (name, range_)) in enumerate(zip(fields, FIELDS, strict=True)):
         alone = ["*"] * len(FIELDS)
-        alone[place] = text
+        alone[position] = text
         if not _is_readable(" ".join(alone)):
             raise InvalidArgument(
                 f"schedule {cron!r}: {text!r} is not {'an' if name == 'hour' else 'a'} {name}",
@@ -120,8 +120,8 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
 
 @lru_cache(maxsize=1024)
 def known_schedule(cron: str, timezone: str) -> Schedule | None:
-    """Parse a schedule that was checked before; None if it is invalid nevertheless, as a manager of
-    an older version may have accepted it as an ordinary label."""
+    """Parse a stored schedule. Returns None if it is invalid, which is possible because a manager
+    of an older version may have accepted it as an ordinary label."""
     try:
         return parse_schedule(cron, timezone)
     except InvalidArgument:

@@ -1,7 +1,7 @@
 """``to_dict()``: objects as plain JSON data, for an application's responses and logs.
 
-Every field is present, also one that has its default. Enums become their words, bytes become
-base64, and tuples become lists. Fields that ``repr`` hides are left out, because those hold keys,
+Every field is present, even if it has its default. Enums become strings, bytes become
+base64, and tuples become lists. Fields that ``repr`` hides are left out, because they hold keys,
 tokens and payloads. For a form that includes them and can be read back without loss, see
 :mod:`pyswarm.model.dictform`.
 """

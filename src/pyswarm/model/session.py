@@ -1,8 +1,9 @@
 """The messages between a node's agent and the leader's dispatcher.
 
-A session belongs to one node and one leader. The first assignments are complete (``full``), the
-next are differences with consecutive sequence numbers. After a gap, the agent opens a new session.
-The agent keeps each status report until a ``StatusRecorded`` has its sequence number.
+A session belongs to one node and one leader. The first assignments are complete (``full``), and
+later messages have only the changes, with consecutive sequence numbers. After a gap, the agent
+opens a new session. The agent keeps each status report until a ``StatusRecorded`` has its sequence
+number.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ OVERLAY_LABEL = "pyswarm.overlay"
 NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"
 
 TUNNEL_LABEL = "pyswarm.overlay.key"
-"""The label of nodes whose kernel encrypts networks: the public key of this run, in Base64."""
+"""The label of nodes whose kernel encrypts networks: the public key that the node uses until it
+restarts, in Base64."""
 
 
 @value
@@ -36,8 +38,10 @@ class ManagerAddress:
 @value
 @attrs.frozen(weakref_slot=False)
 class Trust:
-    """The certificates to trust (PEM): the swarm's root, and during a rotation the next one
-    (``coming``); and the ids of ``removed`` nodes, whose certificates are refused.
+    """The root certificates to trust, in PEM format, and the nodes to reject.
+
+    ``root`` is the swarm's root certificate. During a rotation, ``coming`` is the next root
+    certificate. ``removed`` has the ids of removed nodes, whose certificates are rejected.
 
     ``as_of`` is the cluster time and version of the store that this comes from. Both grow with each
     log entry, and also when a new cluster is started from an old backup.
@@ -94,8 +98,8 @@ class Dependency:
 @value
 @attrs.frozen(weakref_slot=False)
 class OpenSession:
-    """An agent's request for a session. ``session_id`` is that of its last session, or "" the first
-    time."""
+    """An agent's request for a session. ``session_id`` is the id of its last session, or "" the
+    first time."""
 
     session_id: str
     description: NodeDescription
@@ -125,8 +129,8 @@ class ReportStatus:
 @value
 @attrs.frozen(weakref_slot=False)
 class SessionOpened:
-    """The leader's confirmation that a session is open. ``networks`` are those that the node is
-    attached to."""
+    """The leader's confirmation that a session is open. ``networks`` are the networks that the node
+    is attached to."""
 
     session_id: str
     period: float
@@ -153,9 +157,9 @@ class SessionRefused:
 @value
 @attrs.frozen(weakref_slot=False)
 class HeartbeatAnswer:
-    """The leader's answer to a heartbeat. ``sequence`` is that of the last assignments sent, and
-    ``changes`` is the number of the last ``SessionChanged``. An agent that lacks either has lost a
-    message, and opens a new session."""
+    """The leader's answer to a heartbeat. ``sequence`` is the number of the last assignments sent,
+    and ``changes`` is the number of the last ``SessionChanged``. If the agent has not received one
+    of these messages, it was lost, and the agent opens a new session."""
 
     session_id: str
     period: float
@@ -192,8 +196,8 @@ class Frontend:
 @value
 @attrs.frozen(weakref_slot=False)
 class Backend:
-    """A task that accepts connections for its service. ``ports`` are those it was created with, and
-    ``addr`` is the address of its node."""
+    """A task that accepts connections for its service. ``ports`` are the ports that it was created
+    with, and ``addr`` is the address of its node."""
 
     task_id: str
     service_id: str
@@ -205,7 +209,8 @@ class Backend:
 @value
 @attrs.frozen(weakref_slot=False)
 class Traffic:
-    """The data by which a node forwards connections: all of it (``full``), or the changes."""
+    """The routing mesh's table, from which a node forwards connections: all of it (``full``), or
+    the changes."""
 
     full: bool = False
     frontends: tuple[Frontend, ...] = ()
@@ -217,7 +222,8 @@ class Traffic:
 @value
 @attrs.frozen(weakref_slot=False)
 class NetworkService:
-    """A service on a network. ``address`` is its virtual IP there, "" without one."""
+    """A service on a network. ``address`` is its virtual IP there, or "" if it has no virtual
+    IP."""
 
     service_id: str
     name: str
@@ -234,8 +240,8 @@ WIDE = "*"  # The name that marks a :class:`NetworkMember`'s port as listening a
 class NetworkMember:
     """The owner of ``addresses`` on a network: a task, or a node, for its load balancer.
 
-    ``name`` and ``service_id`` are those of a task. ``host`` is the address of its node for the
-    traffic of networks (VXLAN, at the UDP port ``vxlan_port``), "" if the node has no overlay
+    ``name`` and ``service_id`` are set only for a task. ``host`` is the address at which its node
+    receives overlay traffic (VXLAN, at the UDP port ``vxlan_port``), "" if the node has no overlay
     networking. ``addresses`` have no prefix length.
     """
 
@@ -284,7 +290,8 @@ class NetworkNews:
 @attrs.frozen(weakref_slot=False)
 class Assignments:
     """The tasks of this node with their dependencies: all of them, or the changes. ``traffic`` is
-    the same for every node; it is None without changes. ``networks`` are those of its tasks."""
+    the same for every node; it is None without changes. ``networks`` has the updates for the
+    networks of its tasks."""
 
     session_id: str
     sequence: int

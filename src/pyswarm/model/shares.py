@@ -50,7 +50,8 @@ def show_amount(thousandths: int) -> str:
 
 
 def check_shares(reserved: Sequence[GenericResource]) -> None:
-    """Raise ``InvalidArgument`` for a share that is out of range, or not alone in its kind."""
+    """Raise ``InvalidArgument`` for a share that is out of range, or is combined with another
+    reservation of the same kind."""
     for share in (resource for resource in reserved if resource.thousandths):
         if not 0 < share.thousandths < UNIT:
             raise InvalidArgument(

@@ -36,13 +36,13 @@ def with_values(spec: T, values: Mapping[Path, object]) -> T:
     Each part is rebuilt once, however many of its fields change, and its class checks the values.
     """
     fields: dict[str, Any] = {}
-    below: dict[str, dict[Path, object]] = {}
+    nested: dict[str, dict[Path, object]] = {}
     for path, content in values.items():
         if len(path) == 1:
             fields[path[0]] = content
         else:
-            below.setdefault(path[0], {})[path[1:]] = content
-    for name, inner in below.items():
+            nested.setdefault(path[0], {})[path[1:]] = content
+    for name, inner in nested.items():
         part = fields[name] if name in fields else getattr(spec, name)
         fields[name] = with_values(_empty(name) if part is None else part, inner)
     whole: Any = spec

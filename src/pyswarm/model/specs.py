@@ -218,7 +218,7 @@ class UpdateConfig(Spec):
     max_failure_ratio: float = 0.0
     """The fraction of tasks that may fail before ``failure_action`` applies."""
     order: UpdateOrder = UpdateOrder.STOP_FIRST
-    """Whether a slot's old task stops before or after its new one starts."""
+    """Whether a slot's old task stops before or after its new task starts."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -228,7 +228,8 @@ class PortConfig(Spec):
     target_port: int = attrs.field(metadata=at_least(0))
     """The port on which the task listens."""
     published_port: int = attrs.field(default=0, metadata=at_least(0))
-    """The port on the nodes. With 0 the swarm chooses one, in ingress mode from 30000 to 32767."""
+    """The port on the nodes. With 0 the swarm chooses a port, in ingress mode from 30000 to
+    32767."""
     protocol: Protocol = Protocol.TCP
     """The transport protocol."""
     publish_mode: PublishMode = PublishMode.INGRESS
@@ -286,11 +287,11 @@ class IPAMOptions(Spec):
     """How a network gets its subnets."""
 
     driver: str = ""
-    """The name of a custom IPAM driver. Empty means the built-in one."""
+    """The name of a custom IPAM driver. Empty means the built-in driver."""
     configs: tuple[IPAMConfig, ...] = ()
-    """The requested subnets. Without any, the network gets one from the swarm's pools."""
+    """The requested subnets. If this is empty, the network gets a subnet from the swarm's pools."""
     options: Labels = no_labels
-    """Options for the driver. The built-in one stores and shows them, but has none."""
+    """Options for the driver. With the built-in driver, they are stored but have no effect."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -342,7 +343,7 @@ class SecretSpec(Spec):
     driver: Driver | None = None
     """The driver that supplies the payload, if the swarm does not store it."""
     templating_options: Labels = no_labels
-    """Options for the template driver. The built-in one stores and shows them, but has none."""
+    """Options for the template driver. The built-in driver stores but does not use them."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -358,7 +359,7 @@ class ConfigSpec(Spec):
     driver: Driver | None = None
     """The driver that supplies the payload. Docker has drivers only for secrets."""
     templating_options: Labels = no_labels
-    """Options for the template driver. The built-in one stores and shows them, but has none."""
+    """Options for the template driver. The built-in driver stores but does not use them."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -400,7 +401,7 @@ class CAConfig(Spec):
     external_cas: tuple[ExternalCA, ...] = ()
     """External CAs that sign in place of the swarm's own."""
     signing_ca_cert: bytes = b""
-    """The desired root certificate, in PEM format. A new one starts a rotation."""
+    """The desired root certificate, in PEM format. Changing it starts a rotation."""
     signing_ca_key: bytes = attrs.field(default=b"", repr=False)
     """Its private key, in PEM format."""
     force_rotate: int = 0
@@ -432,7 +433,7 @@ class SwarmSpec(Spec):
     labels: Labels = no_labels
     """Labels of the swarm."""
     task_history_retention_limit: int = 5
-    """How many tasks are kept for each slot, including ended ones."""
+    """How many tasks are kept for each slot, including ended tasks."""
     raft: RaftSettings = RaftSettings()
     """The settings of the managers' log."""
     heartbeat_period: float = 5.0
@@ -442,7 +443,7 @@ class SwarmSpec(Spec):
     autolock: bool = False
     """Whether a restarted manager needs the unlock key."""
     default_log_driver: LogDriver | None = None
-    """The log driver of services that name none."""
+    """The log driver of services that do not set their own."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)

@@ -24,7 +24,8 @@ class Choice(Enum):
 
 
 class TaskState(Grade):
-    """The observed state of a task (``state``), or the one it should reach (``desired_state``)."""
+    """The observed state of a task (``state``), or the state that it should reach
+    (``desired_state``)."""
 
     NEW = 0
     """The task has been created."""
@@ -95,7 +96,7 @@ class Availability(Grade):
     ACTIVE = 0
     """The node takes new tasks."""
     PAUSE = 1
-    """It keeps its tasks, but takes no new ones."""
+    """It keeps its tasks, but takes no new tasks."""
     DRAIN = 2
     """Its tasks move to other nodes."""
 
@@ -150,9 +151,9 @@ class UpdateOrder(Choice):
     """The order in which an update replaces a slot's task."""
 
     STOP_FIRST = "stop-first"
-    """The old task stops before the new one starts."""
+    """The old task stops before the new task starts."""
     START_FIRST = "start-first"
-    """The old task stops once the new one runs."""
+    """The old task stops once the new task runs."""
 
 
 class UpdateState(Choice):
@@ -196,8 +197,9 @@ UPDATE_TRANSITIONS: dict[UpdateState | None, tuple[UpdateState, ...]] = {
     UpdateState.ROLLBACK_PAUSED: (UpdateState.ROLLBACK_STARTED,),
     UpdateState.ROLLBACK_COMPLETED: (),
 }
-"""The transitions within an update. A paused one continues when somebody resumes it. A new update
-of the service starts again at None, and a rollback, automatic or manual, at ROLLBACK_STARTED."""
+"""The transitions within an update. A paused update continues when somebody resumes it. A new
+update of the service starts again at None, and a rollback, automatic or manual, at
+ROLLBACK_STARTED."""
 
 
 class EndpointMode(Choice):

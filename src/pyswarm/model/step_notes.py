@@ -1,7 +1,8 @@
-"""Notes beside the last step in a task's message: ``starting: waits for its health check``.
+"""Notes that are appended to a task's status message: ``starting: waits for its health check``.
 
-The step is Docker's word, and Docker's clients get only the step. The note tells people what keeps
-the task from running, or what led to its failure. An older manager keeps both as one text.
+The part before the colon is the *step*, which is the message that Docker would report. Docker's
+clients get only the step. The *note* tells people what keeps the task from running, or what led to
+its failure. A manager of an older version stores both as one string.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ STEPS_WITH_NOTES = ("starting", "started")  # the steps that can have a note
 
 
 def with_note(message: str, note: str) -> str:
-    """Return a message with its note replaced by this one; "" removes it."""
+    """Return a message with its note replaced by ``note``. An empty ``note`` removes it."""
     step = split_note(message)[0]
     return f"{step}: {note}" if note else step
 

@@ -1,7 +1,7 @@
 """Trims strings from users, and escapes strings that are shown to them.
 
 A token, key, address or name from a file or from command output often ends with a newline. So
-:func:`trimmed` is applied wherever a user's text becomes one of these. Payloads, arguments,
+:func:`trimmed` is applied wherever user input is taken as one of these. Payloads, arguments,
 environments and paths stay as they are, since white space can be part of them.
 
 Specs, task errors and logs may contain any character. :func:`printable` is applied wherever they
@@ -19,7 +19,7 @@ T = TypeVar("T")
 CONTROL_CHARACTERS = re.compile(
     r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
-"""Characters that control a terminal, begin a new line or reorder one, or cannot be encoded. The
+"""Characters that control a terminal, begin a new line, reorder a line, or cannot be encoded. The
 tab is not among them."""
 
 
@@ -35,11 +35,11 @@ def trimmed(given: T) -> T:
 
 def printable(text: str) -> str:
     """Return ``text`` as one line, with control characters written as Python escapes."""
-    return CONTROL_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text)
+    return CONTROL_CHARACTERS.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def printable_lines(lines: Iterable[str]) -> str:
-    """Join lines, so that the only line breaks are those between them."""
+    """Join lines, so that the only line breaks are the breaks between the lines."""
     return "\n".join(map(printable, lines))
 
 
@@ -47,5 +47,5 @@ def printable_document(text: str) -> str:
     """Return JSON or YAML with control characters as ``\\uXXXX``, which keeps their meaning. Apart
     from line breaks, they must occur in double-quoted strings only."""
     return CONTROL_CHARACTERS.sub(
-        lambda found: found[0] if found[0] == "\n" else f"\\u{ord(found[0]):04x}", text
+        lambda match: match[0] if match[0] == "\n" else f"\\u{ord(match[0]):04x}", text
     )

@@ -22,8 +22,8 @@ class TLSInfo:
 @attrs.frozen(weakref_slot=False)
 class Certificate:
     """The renewal of a node's certificate: ``status`` is ``rotate`` while the node is to renew it,
-    then ``issued``. Nodes that were never asked have none. The certificate itself is in
-    ``description.tls``, as the node reports it."""
+    then ``issued``. A node that was never asked to renew has no such object. The certificate itself
+    is in ``description.tls``, as the node reports it."""
 
     role: Role
     cn: str = ""
@@ -74,7 +74,8 @@ class RootCAState:
 
     @property
     def trusted(self) -> tuple[bytes, bytes]:
-        """The certificates to trust: that of the root, and of the next root (or nothing)."""
+        """The root certificate, and the next root certificate, which is empty unless a rotation is
+        in progress."""
         return self.cert, self.rotation.cert if self.rotation is not None else b""
 
     def has_signed(self, tls: TLSInfo | None) -> bool:

@@ -1,7 +1,7 @@
 """Evaluates the annotations of an application's functions and classes.
 
-Each annotation is evaluated on its own, and one that only type checkers can read counts as ``Any``,
-so that it does not affect the others.
+Each annotation is evaluated on its own, and an annotation that only type checkers can read counts
+as ``Any``, so that it does not affect the other annotations.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ The converters wrap such data in :class:`Tagged`. Before it is stored or sent, :
 moves the tags into a separate table, so the data itself stays readable for people, for other tools
 and for releases that know no tags.
 
-A tag only selects among built-in classes and those that the reader's own hint names. It never makes
-the reader import anything.
+A tag only selects among built-in classes and the classes that the reader's own hint names. It never
+makes the reader import anything.
 """
 
 from __future__ import annotations

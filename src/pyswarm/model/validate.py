@@ -90,7 +90,8 @@ def validate_service_spec(
     """Raise ``InvalidArgument`` if the spec is invalid by itself.
 
     ``check_constraints`` and ``expand`` raise on malformed constraints and templates. They are
-    called where Docker checks these, so that the first of several errors is the same.
+    called where Docker checks these, so that a spec with several mistakes gets the same error as in
+    Docker.
     """
     for _, check in _service_rules(spec, check_constraints, expand):
         check()
@@ -168,8 +169,9 @@ def is_ip_address(text: str) -> bool:
 
 
 def check_name_servers(spec: ServiceSpec, stored: ServiceSpec | None = None) -> None:
-    """Raise ``InvalidArgument`` for a name server that is not an address. One that the ``stored``
-    spec already has passes, so that a service from an earlier version can still be updated."""
+    """Raise ``InvalidArgument`` for a name server that is not an address. A name server that the
+    ``stored`` spec already has is accepted, so that a service from an earlier version can still be
+    updated."""
     for server in _name_servers(spec):
         if not is_ip_address(server) and (stored is None or server not in _name_servers(stored)):
             raise InvalidArgument(

@@ -9,7 +9,7 @@ The checks follow from the annotations of the fields. A constructor
 
 Specs are plain attrs classes that derive from :class:`Spec`. Objects, requests and messages are
 created for every task and every heartbeat, so ``@value`` (above ``@attrs.frozen``) replaces their
-constructor by a generated one: a check is one comparison of classes, and the fields are set on the
+constructor by generated code: a check is one comparison of classes, and the fields are set on the
 mutable twin (see :mod:`pyswarm.model.codegen`). ``@trusted_value`` omits the checks, but still
 freezes mappings.
 
@@ -98,8 +98,8 @@ def unordered(key: Callable[[Any], object] = lambda item: item) -> Any:
 
 
 class _AsSet:
-    """Compares tuples for :func:`unordered`. Most that are equal have the same order, which is
-    much quicker to see."""
+    """Compares tuples for :func:`unordered`. Most equal tuples also have the same order, which is
+    much quicker to check."""
 
     __slots__ = ("_items", "_key")
 
@@ -132,7 +132,7 @@ def since(format: int) -> dict[str, Any]:
 
 
 def _prepare(cls: type[T], *, checked: bool) -> type[T]:
-    @wraps(cls.__init__)  # the generated one has the same signature
+    @wraps(cls.__init__)  # the generated constructor has the same signature
     def first_init(self: Any, *args: Any, **kwargs: Any) -> None:
         init = wraps(first_init)(_constructor(cls, checked))
         setattr(cls, "__init__", init)  # noqa: B010
@@ -167,8 +167,9 @@ def _short_repr(content: Any) -> str:
 
 
 def _equality(cls: Any) -> Callable[[Any, Any], Any]:
-    """Generate ``__eq__``. Unlike that of attrs, it does not look into parts that both values
-    share, and most parts are shared: defaults, and all that a changed copy has kept."""
+    """Generate ``__eq__``. Unlike the method that attrs generates, it does not look into parts that
+    both values share, and most parts are shared: defaults, and the fields that a changed copy has
+    kept."""
     tests = [
         f"a.{field.name} == b.{field.name}"
         if field.type in _QUICK.values()
@@ -251,8 +252,8 @@ def _field_converter(cls: type, field: Any, hint: Any) -> Convert:
     def checked(content: Any) -> Any:
         try:
             result = convert(content)
-        except WrongKindError as wrong:
-            raise _wrong_type_error(where, content, wrong, is_shown=is_shown) from None
+        except WrongKindError as error:
+            raise _wrong_type_error(where, content, error, is_shown=is_shown) from None
         limit = metadata.get("at_least")
         if limit is not None and result is not None and result < limit:
             sentence = metadata["sentence"] or f"{where} must be at least {limit}, not {result}"
@@ -263,7 +264,8 @@ def _field_converter(cls: type, field: Any, hint: Any) -> Convert:
 
 
 class WrongKindError(Exception):
-    """A value has the wrong type. ``sentence`` is the whole message where Docker has one."""
+    """A value has the wrong type. ``sentence`` is Docker's message for this error, if Docker has
+    any."""
 
     def __init__(self, wanted: str, sentence: str = "") -> None:
         super().__init__(wanted)
@@ -441,8 +443,8 @@ def _tuple(arguments: tuple[Any, ...]) -> Convert:
         try:
             for part in content:
                 converted.append(inner[0 if is_list else len(converted)](part))
-        except WrongKindError as wrong:
-            wrong.indexes = (len(converted), *wrong.indexes)
+        except WrongKindError as error:
+            error.indexes = (len(converted), *error.indexes)
             raise
         return tuple(converted)
 

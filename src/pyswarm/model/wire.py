@@ -4,16 +4,16 @@ For each class, an encoder, a decoder and a comparer are generated on first use,
 value becomes a dict from the position of a field in its class to its content. Enums become their
 values, tuples become lists, labels and nested values dicts, and a value of a union ``[class name,
 dict]``. So new fields can be added at the end of a class, and old data remains readable. If a field
-was removed, the next one declares its own number (:func:`~pyswarm.model.value.numbered`). Unknown
+was removed, the field after it declares its number (:func:`~pyswarm.model.value.numbered`). Unknown
 fields and classes are refused by name.
 
-There are two decoders. The *checked* one runs the constructor; it is for data from other nodes. The
-*trusted* one builds on the mutable twin; it is for our own log and snapshots, which are sealed and
-were checked when they were written. Both raise :class:`~pyswarm.errors.InvalidArgument` on
-malformed data.
+There are two decoders. The *checked* decoder runs the constructor; it is for data from other nodes.
+The *trusted* decoder fills the class's mutable twin (see :mod:`~pyswarm.model.codegen`); it is for
+our own log and snapshots, which are sealed and were checked when they were written. Both raise
+:class:`~pyswarm.errors.InvalidArgument` on malformed data.
 
 Fields listed in ``apart`` are left to the caller: encoders omit them, and decoders take their
-content unchanged. The store uses this for what tasks share with their service.
+content unchanged. The store uses this for the fields that tasks share with their service.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ def _make_encoder(cls: Any, apart: Names) -> Function:
 
 
 def _has_one_empty_value(hint: Any) -> bool:
-    """Return whether all values of ``hint`` that are false are equal."""
+    """Return whether all falsy values of type ``hint`` are equal."""
     return hint in (str, int, float, bool, bytes) or typing.get_origin(hint) in (tuple, Mapping)
 
 
@@ -252,7 +252,8 @@ _KEYS: dict[tuple[str, Any], Function] = {
     ("slot", int): index,
 }
 """The fields by which a store indexes objects, with functions that refuse other types. Even trusted
-decoders check these: a wrong one would fail only while an entry is half installed."""
+decoders check these: a wrong type would otherwise fail only when an entry is already half
+applied."""
 
 
 def _options(hint: Any) -> tuple[bool, tuple[Any, ...]]:
@@ -306,7 +307,7 @@ def _encoded_tuple(
     scope: dict[str, Any], name: str, arguments: tuple[Any, ...], content: str
 ) -> str:
     parts = [part for part in arguments if part is not Ellipsis]
-    items = [f"{name}_{place}" for place in range(len(parts))]
+    items = [f"{name}_{position}" for position in range(len(parts))]
     encoded = [
         _encoded(scope, f"{item}e", part, item) for item, part in zip(items, parts, strict=True)
     ]
