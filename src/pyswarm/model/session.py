@@ -109,7 +109,7 @@ class OpenSession:
 @attrs.frozen(weakref_slot=False)
 class Heartbeat:
     """An agent's heartbeat. While assignments arrive in parts, ``received`` is the sequence number
-    of the last part, and requests the next one."""
+    of the last part, and requests the next part."""
 
     session_id: str
     received: int = attrs.field(default=0, metadata=since(3))

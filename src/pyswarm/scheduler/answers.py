@@ -15,10 +15,10 @@ class NodeAnswers(Generic[T]):
     """The cached results of one function of a node, by node index. A result of None is not stored,
     so such nodes take no memory."""
 
-    __slots__ = ("found", "since", "_volatile", "_positions")
+    __slots__ = ("by_node", "since", "_volatile", "_positions")
 
     def __init__(self, since: float) -> None:
-        self.found: dict[int, T] = {}
+        self.by_node: dict[int, T] = {}
         self.since: float = since
         """For backfill: the answers are valid for tasks that began to wait at this time or
         later."""
@@ -28,7 +28,7 @@ class NodeAnswers(Generic[T]):
     def forget(self, indexes: Iterable[int]) -> None:
         """Drop the answers of these nodes. The next :meth:`catch_up` computes them again."""
         for index in indexes:
-            if self.found.pop(index, None) is not None:
+            if self.by_node.pop(index, None) is not None:
                 self._volatile.append(index)
 
     def catch_up(
@@ -48,9 +48,9 @@ class NodeAnswers(Generic[T]):
             info = state.nodes[index]
             answer, is_stable = (None, True) if info is None else evaluate(info)
             if answer is None:
-                self.found.pop(index, None)
+                self.by_node.pop(index, None)
             else:
-                self.found[index] = answer
+                self.by_node[index] = answer
             if not is_stable:
                 self._volatile.append(index)
-        return self.found
+        return self.by_node

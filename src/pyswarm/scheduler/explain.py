@@ -1,4 +1,4 @@
-"""Explanations: what each node lacks for a pending task, or how the nodes rank for a placed one.
+"""Explanations: what each node lacks for a pending task, or how nodes rank for a placed task.
 
 An explanation is computed on request, from every node. The main message is the same as in Docker
 Swarm; the list of rejected nodes is an addition. Each node is listed under the first filter that
@@ -358,7 +358,7 @@ class Explainer:
     def explain(self, task: Task) -> Explanation:
         """Explain where ``task`` runs, or why it is pending, from the scheduler's current state.
 
-        The ranking may therefore differ from the one at the time of the decision.
+        The ranking may therefore differ from the ranking at the time of the decision.
         """
         scheduler = self._scheduler
         group = scheduler.group_of(task)

@@ -164,7 +164,7 @@ class GroupPlacement(Rankings):
         answers = self._answers.pop(key, None)
         if answers is None or since < answers.since:
             answers = NodeAnswers(since)
-            size = sum(len(cached.found) + ANSWERS_OVERHEAD for cached in self._answers.values())
+            size = sum(len(cached.by_node) + ANSWERS_OVERHEAD for cached in self._answers.values())
             if size > ANSWERS_MAX:
                 self._answers.clear()
         self._answers[key] = answers

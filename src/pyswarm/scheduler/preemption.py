@@ -5,7 +5,7 @@ back one by one, starting with the highest priority, as long as it still fits. T
 victims, and each victim is exchanged for a smaller task if that frees enough room. A gang is one
 victim, which frees room on all its nodes.
 
-The best node is the one whose most important victim has the lowest priority, so a node that needs
+The best node is the node whose most important victim has the lowest priority, so a node that needs
 no victims comes first. Ties are broken by the service's placement preferences, recent failures and
 affinities, the number of victims, their size, and the strategy.
 

@@ -18,7 +18,7 @@ from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import Tree
 
 POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
-POOL_ENTRIES_PER_NODE = 8
+POOL_ENTRIES_PER_NODE = 8  # the budget is also at least this many entries for each node
 POOLS_WANTED = 256  # shapes in use on a busy cluster; rebuilding a pool visits all nodes
 POOLS_WANTED_ENTRIES_MAX = 1 << 21  # the largest budget for that many pools (80 MB)
 SHAPES_MAX = 4096  # kilobytes of cached shapes; most take 1 KB, and all are cheap to recompute

@@ -54,7 +54,7 @@ class Scheduler(Contention):
         super().__init__(strategy, filters)
         self._seen = 0  # the position in the log `freed` up to which pending groups were woken
         self.queue: list[Turn] = []
-        """Due groups, the next one last; some entries may be out of date."""
+        """The turns of the due groups, in reverse order. Some entries may be out of date."""
 
     @property
     def is_due(self) -> bool:
@@ -168,7 +168,7 @@ class Scheduler(Contention):
 
     def _wake(self) -> list[tuple[Turn, str]]:
         """Queue the groups that a change may have helped. Return the turns and ids of the
-        preassigned tasks that are due, the next one last."""
+        preassigned tasks that are due, in reverse order."""
         is_repeated = self._has_freed_room or self._has_stopped_tasks
         self._has_freed_room = self._has_stopped_tasks = False
         if self._has_plugins:

@@ -1,5 +1,8 @@
-"""Assertions about a plan, a fleet or the result of ``cluster.plan``, with failures that explain
-the cause."""
+"""Assertions about placement, with failures that explain the cause.
+
+The first argument of each assertion, ``made``, is the placement to check: a plan, a fleet, or the
+result of ``cluster.plan``.
+"""
 
 from __future__ import annotations
 

@@ -222,6 +222,7 @@ class Bounds:
         for demand, count in placed.items():
             proved[demand.group.service_id] += count
         for id, service in self.services.items():
+            # A gang is placed whole or not at all, so a proof for some of its tasks shows nothing.
             if not service.policy.is_gang or proved[id] >= service.floating:
                 service.least = max(service.least, len(service.fixed) + proved[id])
             _require(
@@ -284,12 +285,13 @@ class Bounds:
         for demand, count in self.floating.items():
             service, extra, reuses_room = self.services[demand.group.service_id], 0, 0
             if service.is_updated:
-                old, update = (before.services[service.stored.id], settings(service.stored))
+                old, update = before.services[service.stored.id], settings(service.stored)
                 previous = before.template(old)
                 _require(previous and not service.stored.after)
                 assert previous is not None
                 _require(previous.group.max_replicas == demand.group.max_replicas)
                 _require(previous.group.shape.party == demand.group.shape.party)
+                # Sorted by amount, so that the larger amount of each resource wins.
                 larger = dict(sorted([*previous.size, *demand.size], key=lambda item: item[1]))
                 nodes = (
                     demand.nodes
@@ -426,7 +428,7 @@ class Bounds:
         return self._templates[service.stored.id]
 
     def _demand(self, task: Task) -> Demand:
-        """Return the demand of a task. Its nodes are those that admit the task and would have room
+        """Return the demand of a task. It has the nodes that admit the task and would have room
         for it if they were empty."""
         scheduler = self.scheduler
         group = scheduler.group_of(task)
@@ -670,5 +672,5 @@ def _without_tasks(info: NodeInfo) -> NodeInfo:
 
 def _address_count(network: Network) -> int:
     """Return the number of usable addresses in the smallest pool of a network."""
-    pools = (ip_network(one.range or one.subnet, strict=False) for one in network.ipam)
+    pools = (ip_network(config.range or config.subnet, strict=False) for config in network.ipam)
     return min(pool.num_addresses for pool in pools) - 2

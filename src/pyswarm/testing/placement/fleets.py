@@ -275,7 +275,7 @@ class Fleet:
         return self._change(names, labels, partial(_with_availability, Availability.DRAIN))
 
     def pause(self, *names: str, **labels: LabelValues) -> Fleet:
-        """Pause nodes; they keep their tasks and get no new ones."""
+        """Pause nodes; they keep their tasks and get no new tasks."""
         return self._change(names, labels, partial(_with_availability, Availability.PAUSE))
 
     def restore(self, *names: str, **labels: LabelValues) -> Fleet:
@@ -330,7 +330,7 @@ class Fleet:
     # -- changes of services
 
     def deploy(self, *specs: ServiceSpec) -> Fleet:
-        """Create services, or update those that exist. An update that pauses for approval is
+        """Create services, or update them if they exist. An update that pauses for approval is
         resumed."""
         given = {spec.name: spec for spec in map(_spec_of, specs)}
         present = self._wanted.inventory().services
