@@ -7,9 +7,10 @@ comment.
 from __future__ import annotations
 
 # Every package may import these.
-VOCABULARY = {"errors", "exports", "ids", "env", "backoff", "keywords", "machine", "moved", "attrs"}
+VOCABULARY = {"errors", "exports", "ids", "env", "backoff", "machine", "moved", "attrs"}
+VOCABULARY |= {"arguments", "keywords"}
 RING_0 = {"errors", "ids", "env", "exports", "keywords", "machine", "durations", "notebook"}
-RING_0 |= {"backoff", "model", "document"}
+RING_0 |= {"arguments", "backoff", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
@@ -43,6 +44,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "exports": {"moved"},
     "ids": {"errors", "env"},
     "machine": {"errors", "exports", "ids", "env", "moved", "attrs"},
+    "arguments": {"errors"},
     "keywords": {"errors"},
     "moved": set(),
     "durations": {"attrs", "exports"},

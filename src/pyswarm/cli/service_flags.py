@@ -104,7 +104,8 @@ def _settings(hint: object) -> dict[str, Any] | None:
         if number in members:
             return {"type": number, "metavar": "N"}
     if get_origin(members[0]) is Mapping and get_args(members[0])[1] in (str, int):
-        return {"multiple": True, "metavar": "KEY=VALUE"}
+        takes_numbers = get_args(members[0])[1] is int
+        return {"multiple": True, "metavar": "KEY=N" if takes_numbers else "KEY=VALUE"}
     if get_origin(members[0]) is Sequence:
         return {"multiple": True, "metavar": "VALUE"}
     return None

@@ -44,7 +44,7 @@ def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHan
         return cluster.services.get(reference)
     with suppress(NotFound):
         return cluster.tasks.get(reference)
-    service, _, slot = reference.rpartition(".")
+    service, _, slot = reference.rpartition(".")  # older daemons do not find tasks by name
     if service and slot.isdecimal() and (tasks := cluster.tasks.list(service=service, slot=slot)):
         return max(tasks, key=lambda task: task.created_at)
     raise NotFound(f"service or task {reference} not found", hint="`pyswarm ls` lists the services")

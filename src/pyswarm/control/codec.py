@@ -118,7 +118,7 @@ class Wire:
         if isinstance(value, core.Plan):
             return ["plan", [self.encode(part) for part in _plan_to_parts(value)]]
         raise InvalidArgument(
-            f"a {cls.__name__} cannot be sent to a daemon",
+            f"a value of type {cls.__name__} cannot be sent to a daemon",
             hint="functions and open files stay in their process; run a node in this one instead",
         )
 

@@ -8,13 +8,15 @@ call.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from operator import attrgetter
 from typing import Any
 
 from pyswarm.env import Rng
-from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.errors import InvalidArgument, NotFound, shown
 from pyswarm.ids import new_id
+from pyswarm.model.objects import Task
 from pyswarm.model.specs import MODE_WORDS
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import Availability, Membership, NodeState, Role, TaskState
 from pyswarm.store import Reader
 from pyswarm.store.indexes import NAMED_KINDS
 
@@ -48,10 +50,26 @@ def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any
 def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     if kind == "node":
         return list(reader.nodes_by_hostname(name))
+    if kind == "task":
+        return list(filter(None, [task_named(reader, name)]))
     if kind in NAMED_KINDS:
         obj = reader.by_name(kind, name)
         return [] if obj is None else [obj]
     return []
+
+
+def task_named(reader: Reader, name: str) -> Task | None:
+    """Return the task with a full name such as ``web.2.ID``, or for ``web.2`` the newest task of
+    that slot. Return None if there is no such task, or if a service has this name."""
+    prefix, _, last = name.rpartition(".")
+    if not prefix or reader.by_name("service", name) is not None:
+        return None
+    if (task := reader.task(last)) is not None:
+        return task if task.name == name else None
+    service = reader.by_name("service", prefix)
+    tasks = reader.tasks_of_service(service.id) if service is not None else ()
+    of_slot = (task for task in tasks if task.has_slot_number and str(task.slot) == last)
+    return max(of_slot, key=attrgetter("created_at"), default=None)
 
 
 def list_objects(
@@ -73,6 +91,7 @@ def list_objects(
         test = _FILTERS.get((kind, key)) or _FILTERS.get(("", key))
         if test is None:
             raise InvalidArgument(f"invalid filter '{key}' for {kind}s")
+        _check_choices(kind, key, values)
         tests.append((test, _resolve_ids(reader, kind, key, values, self_id)))
     return [
         item
@@ -87,6 +106,17 @@ def _values(key: str, value: Any) -> list[Any]:
     if isinstance(value, (str, int)):
         return [value]
     return list(value)
+
+
+def _check_choices(kind: str, key: str, values: list[Any]) -> None:
+    """Refuse a value that no object can have, since an empty result would hide the mistake."""
+    choices = [str(choice) for choice in _CHOICES.get((kind, key), ())]
+    for value in map(str, values if choices else ()):
+        if value not in choices:
+            raise InvalidArgument(
+                f"invalid value {shown(value)} for the filter {key} of {kind}s",
+                hint=f"use one of these: {', '.join(choices)}",
+            )
 
 
 def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id: str) -> list[Any]:
@@ -154,6 +184,15 @@ def _matches_desired_state(task: Any, value: str) -> bool:
         return not should_run
     raise InvalidArgument(f"invalid task desired state '{value}'")
 
+
+_CHOICES: dict[tuple[str, str], Iterable[object]] = {
+    ("service", "mode"): MODE_WORDS.values(),
+    ("task", "state"): TaskState,
+    ("node", "role"): Role,
+    ("node", "membership"): Membership,
+    ("node", "availability"): Availability,
+    ("node", "state"): NodeState,
+}
 
 _FILTERS: dict[tuple[str, str], Any] = {
     ("", "id"): lambda item, value: item.id.startswith(value),

@@ -14,6 +14,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm.arguments import as_strings, check_type
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.exports import exported_by
@@ -145,17 +146,14 @@ def hypotheses(
     is_iterable = isinstance(change, Iterable) and not isinstance(change, str)
     given: Any = change if is_iterable else [change]  # a string is refused later
     all_changes: list[Any] = list(given)
-    for kind, values in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
+    check_type("scale", scale or {}, Mapping, "a dict from service names to replica counts")
+    for kind, values in ((Drain, as_strings("drain", drain)), (Lose, as_strings("lose", lose))):
         all_changes += [
             kind(where=value) if _is_constraint(value) else kind(value) for value in values
         ]
     all_changes += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
-    all_changes += [Remove(service) for service in _as_sequence(remove)]
+    all_changes += [Remove(service) for service in as_strings("remove", remove)]
     return tuple(all_changes)
-
-
-def _as_sequence(values: str | Sequence[str]) -> Sequence[str]:
-    return (values,) if isinstance(values, str) else values
 
 
 def _is_constraint(value: str) -> bool:

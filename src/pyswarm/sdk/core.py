@@ -87,6 +87,7 @@ if TYPE_CHECKING:
         find as find,
         has_label as has_label,
         list_objects as list_objects,
+        task_named as task_named,
     )
     from pyswarm.node.object_watch import (
         Bookmark as Bookmark,
@@ -230,7 +231,7 @@ else:
             "pyswarm.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
             """,
-            "pyswarm.node.lookup": "find has_label list_objects",
+            "pyswarm.node.lookup": "find has_label list_objects task_named",
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
             "pyswarm.node.objects": "RESERVED_PREFIX check_kind find_object object_name objects_of",
             "pyswarm.node.plugins": "without_plugin",

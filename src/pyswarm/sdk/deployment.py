@@ -8,14 +8,15 @@ meanwhile, the deployment starts over.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Literal, get_args
+from typing import Any, Literal, cast, get_args
 
 import attrs
 import trio
 
 from pyswarm import compose
+from pyswarm.arguments import check_type
 from pyswarm.compose import Stack
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.docker.registry.dockerconfig import docker_credentials
@@ -77,7 +78,12 @@ async def read_stack(
             )
         compose.check_stack(files, core.stack_rules.RULES)
         return files
-    paths = [os.fspath(path) for path in ([files] if isinstance(files, ONE_FILE) else files)]
+    is_many = isinstance(files, Iterable) and not isinstance(files, ONE_FILE)
+    listed: list[Any] = list(cast("Iterable[Any]", files)) if is_many else [files]
+    for path in listed:
+        check_type("files", path, str | bytes | os.PathLike, "a path, a list of paths or a Stack")
+    check_type("env", env or {}, Mapping, "a dict of strings")
+    paths = [os.fspath(path) for path in listed]
     variables = dict(os.environ if env is None else env)
     return await trio.to_thread.run_sync(_load, name, paths, variables, dialect, profiles)
 

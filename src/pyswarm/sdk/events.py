@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
+from pyswarm.arguments import as_strings, check_type
 from pyswarm.errors import Compacted, InvalidArgument, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.machine import Caller, Reason
@@ -340,13 +341,14 @@ class _EventSource:
 
 def events(member: StoreBackend, after: After, kinds: Collection[str] | None) -> Stream[Event]:
     """Yield every change after ``after`` (None: after this call) of objects of ``kinds``."""
+    check_type("after", after, After, "an event's position, a version or None")
     if isinstance(after, str):
         after = Position.parse(after)
     called_at = None
     if after is None and member.is_manager:
         called_at = member.now() if member.is_catching_up else None
         after = member.store.version
-    wanted = EVENT_KINDS if kinds is None else tuple(kinds)
+    wanted = EVENT_KINDS if kinds is None else as_strings("kinds", kinds)
     for kind in wanted:
         if kind not in EVENT_KINDS:
             raise InvalidArgument(f"unknown kind of event: '{kind}'", hint=", ".join(EVENT_KINDS))

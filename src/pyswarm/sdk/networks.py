@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, Unpack
 
 import attrs
 
+from pyswarm.arguments import check_type
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.exports import exported_by
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
@@ -115,6 +116,7 @@ def network_spec(
     spec: NetworkSpec | str, subnet: str, gateway: str, ip_range: str, fields: NetworkOptions
 ) -> NetworkSpec:
     """Return the spec that the arguments of ``create`` describe."""
+    check_type("spec", spec, NetworkSpec | str, "a name or a NetworkSpec")
     if isinstance(spec, str):
         if subnet or gateway or ip_range:
             subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from pyswarm.arguments import check_type
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
@@ -126,6 +127,7 @@ class _Payloads(Collection[H]):
         when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
         ``NotFound`` (the driver).
         """
+        check_type("name", name, str, "a string")
         name = trimmed(name)
         core.check_name(name)
         driver_spec = Driver(driver, driver_options or {}) if driver else None
@@ -166,6 +168,7 @@ class _Payloads(Collection[H]):
         ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
         stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
+        check_type("name", name, str, "a string")
         kind: Any = self.handle.kind
         sealed = await self._seal_payload(data)
         return self._wrap(

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from numbers import Integral
 from typing import TYPE_CHECKING
 
 import attrs
 
+from pyswarm.arguments import as_strings, check_type
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
@@ -112,7 +114,8 @@ async def rebalance(
     timeout: float | None,
 ) -> Rebalanced:
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
-    names = (services,) if isinstance(services, str) else tuple(services or ())
+    names = () if services is None else as_strings("services", services)
+    check_type("max_moves", max_moves or 0, Integral, "an integer or None")
     now, make_scheduler = SystemClock().realtime(), member.make_scheduler
     moves = await member.read(
         lambda store: core.plan_moves(store, names, max_moves, now, make_scheduler)

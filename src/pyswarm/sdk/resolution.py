@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from pyswarm.arguments import check_type
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.model import Service
@@ -60,6 +61,7 @@ class Resolved(Serializable):
 async def resolve(member: StoreBackend, name: str) -> Resolved:
     """Find the addresses of ``name``. Raises ``NotFound``, which suggests a similar name."""
     member = require_node(member, "resolve")
+    check_type("name", name, str, "a string")
     normalized = trimmed(name).rstrip(".").lower()
     local_names, node_id = member.names, member.node_id
     if member.is_manager:

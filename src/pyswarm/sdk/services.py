@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
+from pyswarm.arguments import check_type
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
@@ -123,6 +124,7 @@ class ServiceHandle(Handle[Service], target="service"):
         another one meanwhile: ``await service.refresh()`` and retry.
         """
         if spec is not None:
+            check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
             if changes:
                 raise InvalidArgument("give a spec, or keywords to change, not both")
             await self._replace(with_host_paths(spec))
@@ -342,6 +344,11 @@ class Services(Collection[ServiceHandle], target="services"):
         ``warnings`` say why and the tag stays. ``None`` ends the pinning.
         """
         require(self._backend, "image_resolver")
+        if resolver is not None and not hasattr(resolver, "resolve"):
+            raise InvalidArgument(
+                f"resolver must be an object with a method resolve, not {type(resolver).__name__}",
+                hint="pass a RegistryClient, or None to stop pinning images",
+            )
         self._member.images = resolver
 
     @writes(prepare=resolve_host_paths)

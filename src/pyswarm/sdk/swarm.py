@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import trio
 
+from pyswarm.arguments import check_type
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
@@ -191,11 +192,12 @@ async def explain(
     member: StoreBackend, what: Handle[Any] | Task | Service | str
 ) -> core.Explanation | tuple[core.Explanation, ...]:
     """Explain the placement of a task, or of each task of a service."""
-    id = what if isinstance(what, str) else what.id
+    id: Any = getattr(what, "id", what)
+    check_type("what", id, str, "a task, a service, or the name or id of one")
     make_scheduler, now = member.make_scheduler, SystemClock().realtime()
 
     def read_explanation(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
-        if (task := store.task(id)) is not None:
+        if (task := store.task(id) or core.task_named(store, id)) is not None:
             return core.explain_task(store, task, make_scheduler, now)
         return core.explain_service(store, core.find(store, "service", id), make_scheduler, now)
 

@@ -167,6 +167,52 @@ async def test_rejected_requests_leave_the_store_unchanged() -> None:
         assert await cluster.check() == []
 
 
+async def test_arguments_of_the_wrong_type_are_refused_by_name() -> None:
+    async with one_node() as cluster:
+        web = await cluster.services.create("web", image="sleeper", replicas=0)
+        calls = {
+            "after": lambda wrong: cluster.events([wrong]),
+            "kinds": lambda wrong: cluster.events(kinds=wrong),
+            "what": cluster.explain,
+            "drain": lambda wrong: cluster.plan(drain=wrong),
+            "lose": lambda wrong: cluster.plan(lose=[wrong]),
+            "remove": lambda wrong: cluster.plan(remove=wrong),
+            "scale": lambda wrong: cluster.plan(scale=wrong),
+            "services": cluster.rebalance,
+            "max_moves": lambda wrong: cluster.rebalance(max_moves=[wrong]),
+            "files": lambda wrong: cluster.stacks.deploy("shop", wrong),
+            "env": lambda wrong: cluster.stacks.diff("shop", "shop.yml", env=wrong),
+            "resolver": cluster.services.resolve_images,
+        }.items()
+        by_name = (
+            cluster.resolve,
+            cluster.secrets.create,
+            lambda n: cluster.configs.rotate(n, "x"),
+        )
+        by_spec = (web.update, cluster.networks.create)
+        calls = [
+            *calls,
+            *(("name", call) for call in by_name),
+            *(("spec", call) for call in by_spec),
+        ]
+        for name, call in calls:
+            for wrong in (5, len, [5]):
+                with pytest.raises(
+                    InvalidArgument, match=f"^{name} must be .*, not (int|list|bui)"
+                ):
+                    await call(wrong)
+
+
+async def test_a_filter_value_that_nothing_can_have_is_refused() -> None:
+    async with one_node() as cluster:
+        for collection, key in (
+            *((cluster.tasks, "state"), (cluster.services, "mode")),
+            *((cluster.nodes, key) for key in ("role", "membership", "availability", "state")),
+        ):
+            with pytest.raises(InvalidArgument, match=f"'runing' for the filter {key}"):
+                await collection.list(**{key: "runing"})
+
+
 async def contents(cluster: Cluster) -> dict[str, list[tuple[str, int]]]:
     """Ids and versions of everything but the records of requests."""
     kinds = ("services", "tasks", "networks", "secrets", "configs")

@@ -135,7 +135,9 @@ def test_service_is_created_updated_and_removed(caller: Caller) -> None:
         assert await done(cluster.services.list()) == [web]
         task, _ = await done(web.running())
         assert task.node_id == cluster.node.id == cluster.node_id
-        assert (await done(cluster.explain(task))).task_id == task.id
+        for reference in (task, task.name, f"web.{task.slot}"):
+            assert await done(cluster.tasks.get(reference)) == task
+            assert (await done(cluster.explain(reference))).task_id == task.id
         async with entered(task.logs(follow=True)) as lines:
             assert (await first(lines)).text == f"hello from {task.slot}"
         assert await first(lines) is None
