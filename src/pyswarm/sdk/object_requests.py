@@ -210,7 +210,7 @@ class ObjectUpdates:
                     fields = {"kind": self._kind, "reason": reason}
                     log_event(backend.node_id, "watch.waiting", "warning", fields)
             self.close()
-            if not forwards(backend) and backend.has_stopped:
+            if backend.ends_streams and backend.has_stopped:
                 return None
             await trio.sleep(next(pauses))
 

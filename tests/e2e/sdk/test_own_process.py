@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
@@ -114,6 +115,29 @@ def temporary(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monk
     monkeypatch.setenv("TMPDIR", str(directory))
     yield directory
     assert not node_processes()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("own_process", [False, True])
+async def test_streams_end_quietly_when_the_cluster_is_closed(own_process, caplog):
+    @dataclass
+    class Flag:
+        is_on: bool
+
+    async def read(stream, task_status):
+        async with stream:
+            task_status.started()
+            async for _ in stream:
+                pass
+
+    node = pyswarm.Cluster.init(own_process=own_process)
+    async with trio.open_nursery() as nursery, node as cluster:
+        await nursery.start(read, cluster.objects(Flag).watch())
+        await nursery.start(read, cluster.events())
+        await cluster.objects(Flag).create("flag", Flag(True))
+        assert cluster.is_leader
+    assert not cluster.is_leader
+    assert "watch.waiting" not in caplog.text
 
 
 @pytest.mark.long

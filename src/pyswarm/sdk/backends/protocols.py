@@ -83,6 +83,9 @@ class Backend(Protocol):
     """The backend's row of :mod:`pyswarm.sdk.backends.support`."""
     forwards: ClassVar[bool] = False
     """Whether this is a :class:`ForwardingBackend`."""
+    ends_streams: ClassVar[bool] = True
+    """Whether streams end when the backend stops. Otherwise they raise ``Unavailable``, because the
+    swarm goes on and the reader would miss its changes."""
     loop: TrioLoop
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""

@@ -32,6 +32,7 @@ class RemoteBackend(ForwardingBackend):
     """Forwards calls over a connection. Without ``write``, it refuses those that change things."""
 
     unsupported: ClassVar[Unsupported] = REMOTE
+    ends_streams: ClassVar[bool] = False
 
     def __init__(self, connection: Connection, *, write: bool = True) -> None:
         self.connection = connection
@@ -63,7 +64,8 @@ class RemoteBackend(ForwardingBackend):
     @property
     def is_leader(self) -> bool:
         """Whether the node was the leader at the last answer."""
-        return self.connection.node_info is not None and bool(self.connection.node_info[3])
+        info = self.connection.node_info
+        return info is not None and bool(info[3]) and not self.has_stopped
 
     @property
     def own_node(self) -> Node:
@@ -205,13 +207,15 @@ class _RemoteSource:
 
     async def take(self) -> list[Any] | None:
         """Return the next items. If the reader is cancelled, the next call reuses its request."""
-        if not self._is_requested:
-            self._connection.send_call(Op.TAKE, number=self._number)
-            self._is_requested = True
         try:
+            if not self._is_requested:
+                self._connection.send_call(Op.TAKE, number=self._number)
+                self._is_requested = True
             (items,) = await self._connection.answer(self._number, cancels_call=False)
         except SwarmError:
             self._is_requested = False
+            if self._backend.ends_streams and self._backend.has_stopped:
+                return None
             raise
         self._is_requested = False
         if items is None:

@@ -57,6 +57,7 @@ class ChildBackend(RemoteBackend):
     """A remote backend whose node runs in a process that the application has started."""
 
     unsupported: ClassVar[support.Unsupported] = support.CHILD
+    ends_streams: ClassVar[bool] = True
 
     def __init__(self, connection: Connection, refresh: Callable[[], Awaitable[None]]) -> None:
         super().__init__(connection)
@@ -124,7 +125,8 @@ class ProcessSupervisor:
                 try:
                     async with run_alongside(partial(self._keep_connected, path)):
                         await self._connection.established.wait()
-                        yield ChildBackend(self._connection, self._refresh)
+                        with closing(self._connection):  # so that streams end instead of failing
+                            yield ChildBackend(self._connection, self._refresh)
                 finally:
                     with trio.move_on_after(STOP_S, shield=True):
                         await self._leave()
