@@ -1,6 +1,7 @@
 """Exponential back-off: the pauses between retries or polls, in seconds.
 
-There is no jitter. A caller that must not retry in lockstep with other nodes adds its own.
+There is no jitter. A caller that must not retry in lockstep with other nodes adds random jitter
+itself.
 """
 
 from __future__ import annotations

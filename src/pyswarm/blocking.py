@@ -1,9 +1,10 @@
 """The same API without ``await``, for scripts, WSGI applications and notebooks.
 
 ``with Cluster.init() as cluster``, or ``cluster = Cluster.init().start()``, runs the node in a
-thread of its own. Classes, methods, arguments and errors are those of :class:`pyswarm.Cluster`:
-what is awaited there blocks here, ``async for`` is ``for``, and ``async with`` is ``with``. Several
-threads may use one object. Ctrl-C cancels the call that is waiting.
+thread of its own. Classes, methods, arguments and errors are the same as in
+:class:`pyswarm.Cluster`. A call that is awaited there blocks here, ``async for`` is ``for``, and
+``async with`` is ``with``. Several threads may use one object. Ctrl-C cancels the call that is
+waiting.
 """
 
 from __future__ import annotations

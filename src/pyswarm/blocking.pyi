@@ -4,9 +4,10 @@
 """The same API without ``await``, for scripts, WSGI applications and notebooks.
 
 ``with Cluster.init() as cluster``, or ``cluster = Cluster.init().start()``, runs the node in a
-thread of its own. Classes, methods, arguments and errors are those of :class:`pyswarm.Cluster`:
-what is awaited there blocks here, ``async for`` is ``for``, and ``async with`` is ``with``. Several
-threads may use one object. Ctrl-C cancels the call that is waiting.
+thread of its own. Classes, methods, arguments and errors are the same as in
+:class:`pyswarm.Cluster`. A call that is awaited there blocks here, ``async for`` is ``for``, and
+``async with`` is ``with``. Several threads may use one object. Ctrl-C cancels the call that is
+waiting.
 """
 
 import builtins
@@ -243,7 +244,7 @@ class FunctionCaller(SyncProxy):
         """
 
 class Locks(SyncProxy):
-    """The swarm's locks. :meth:`Cluster.lock` acquires one."""
+    """The swarm's locks. Use :meth:`Cluster.lock` to acquire a lock."""
     def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
         """Return the holders and waiters of all locks, or of the lock ``name``.
 
@@ -268,7 +269,7 @@ class Lease(SyncProxy):
         """The seconds after which the swarm frees the lock if the lease is not renewed."""
     @property
     def token(self) -> int:
-        """A fencing token: a 64-bit integer that is greater than that of every earlier holder.
+        """A fencing token: a 64-bit integer that is greater than the token of every earlier holder.
 
         Send it with writes to an outside system that rejects tokens below the highest seen.
         """
@@ -301,13 +302,13 @@ class Autoscaler(SyncProxy):
         """Measure the load for the rule. CPU usage is available from the second measurement on."""
 
 class Singleton(SyncProxy):
-    """This process's part in a singleton, from :meth:`Cluster.singleton`."""
+    """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
     name: str
     failures: int
     last_error: Exception | None
     @property
     def is_active(self) -> bool:
-        """Whether this process is the one that runs the function now."""
+        """Whether this process currently holds the lock and runs the function."""
 
 class ClusterTransaction(SyncProxy):
     """The changes of a ``cluster.transaction()`` block. Its methods only record a change, so they
@@ -330,7 +331,7 @@ class ServiceWrites(SyncProxy):
         spec: ServiceSpec | None = None,
         **changes: Unpack[ServiceChanges],
     ) -> None:
-        """Give a service a new spec, or change keywords of the one that the handle has read."""
+        """Give a service a new spec, or change keywords of the spec that the handle has read."""
     def remove(self, service: ServiceHandle) -> None:
         """Remove a service."""
 
@@ -485,7 +486,8 @@ class Cluster(Block[Cluster]):
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
-        node belongs to none of them, and ends with the last one. See docs/replicas.md.
+        node runs in a separate process, which ends when the last of these processes has ended. See
+        docs/replicas.md.
         """
     @classmethod
     def form(
@@ -508,13 +510,13 @@ class Cluster(Block[Cluster]):
 
         ``peers`` lists the replicas, or is one DNS name for all of them. They share a ``secret``
         from :func:`new_secret`; a list accepts several, for a rotation. Every replica can use the
-        whole API. ``managers`` of them (by default all that are listed) vote, and the others take
-        over the votes of those that stop or fail.
+        whole API. ``managers`` is the number of replicas that vote, by default all listed replicas.
+        The remaining replicas are spares, which take over the votes of replicas that stop or fail.
 
-        With ``elastic`` (the default for a DNS name), replicas may leave for good: one that stops
-        gives up its vote, and dead ones are removed. ``bootstrap_expect`` replicas (by default
-        ``managers``) must answer before a swarm is founded; with 1, replicas that cannot see each
-        other may found two. The other keywords are those of :meth:`open_or_init`. See
+        With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
+        stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
+        default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
+        see each other may found two. The other keywords are those of :meth:`open_or_init`. See
         docs/replicas.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
@@ -541,12 +543,12 @@ class Cluster(Block[Cluster]):
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
           ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
 
-        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and
-        one to Docker is read-only.
+        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
+        connection to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
         if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
-        is not a running manager (:class:`Daemon` can make pyswarm's daemon one).
+        is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
         """
     @property
     def node_id(self) -> str:
@@ -606,9 +608,10 @@ class Cluster(Block[Cluster]):
         ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
         The swarm keeps working, and the join tokens change when the rotation ends. Follow it with
-        ``await rotation.wait()``, or ``async for progress in rotation``. Another call starts over;
-        one with the current root's ``cert`` cancels it. ``cross_signed`` (the new root, signed by
-        the current one) is needed if the swarm lacks the current key. Raises ``InvalidArgument``.
+        ``await rotation.wait()``, or ``async for progress in rotation``. A second call starts the
+        rotation over, or cancels it if ``cert`` is the current root. ``cross_signed`` (the new
+        root, signed by the current one) is needed if the swarm lacks the current key. Raises
+        ``InvalidArgument``.
         """
     def ca_rotation(self) -> RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
@@ -662,10 +665,10 @@ class Cluster(Block[Cluster]):
     ) -> Startable[Dashboard]:
         """Serve the web dashboard during the block, at its ``url``.
 
-        The dashboard is read-only. On a loopback address, programs of this host can read it. On
-        others, it is served over TLS with ``certificate`` (PEM files of certificate and key), and
-        its address contains a secret ``token``. See docs/monitoring.md. Raises ``InvalidArgument``,
-        ``AlreadyExists`` and ``Unavailable`` for the address.
+        The dashboard is read-only. On a loopback address, programs of this host can read it. On any
+        other address, it is served over TLS with ``certificate`` (PEM files of certificate and
+        key), and its address contains a secret ``token``. See docs/monitoring.md. Raises
+        ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
         """
     def autoscale(
         self,
@@ -680,11 +683,12 @@ class Cluster(Block[Cluster]):
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
-        ``rule`` is any function, also an asynchronous one, of a :class:`Load`. It returns a number
+        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number
         of replicas, None for no change, or a pair of either and the reason. The default aims at
         tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
-        seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
-        change with its reason. If the rule raises, this is logged and the service stays as it is.
+        seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
+        each change with its reason. If the rule raises, this is logged and the service stays as it
+        is.
         """
     def lock(
         self,
@@ -850,7 +854,7 @@ class Cluster(Block[Cluster]):
         """
 
 class Controller(Singleton):
-    """This process's part in a controller, from :meth:`Cluster.controller`."""
+    """The state of a controller in this process, as :meth:`Cluster.controller` returns it."""
     @property
     def metrics(self) -> ControllerMetrics:
         """The state of the queue, and the counts of calls. Any thread may read this."""
@@ -884,7 +888,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
     @property
     def id(self) -> str:
-        """The object's id. An object that is created again under the same name has a new one."""
+        """The object's id. An object that is created again under the same name gets a new id."""
     @property
     def kind(self) -> str:
         """The name of the object's kind."""
@@ -979,7 +983,7 @@ class Objects(SyncProxy, Generic[S]):
         labels: Mapping[str, str] | None = None,
     ) -> ObjectHandle[S]:
         """Create the object, or update the one of that name whatever its generation. Without
-        ``labels``, an existing object keeps its own.
+        ``labels``, an existing object keeps its labels.
         """
     def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
         """Return the object with this name. Raises ``NotFound``."""
@@ -1006,7 +1010,8 @@ class Objects(SyncProxy, Generic[S]):
         ``after_gap``.
 
         ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
-        begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
+        begins to match is reported as a ``create``, and an object that no longer matches as a
+        ``remove``.
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):
@@ -1125,7 +1130,7 @@ class NodeHandle(Handle[Node]):
         both name the tasks, and the node stays drained.
         """
     def pause(self) -> None:
-        """Give the node no new tasks; it keeps those it has."""
+        """Give the node no new tasks; it keeps its current tasks."""
     def activate(self) -> None:
         """Let the node take tasks again. Tasks do not move back by themselves."""
     def promote(self) -> None:
@@ -1266,13 +1271,13 @@ class ServiceHandle(Handle[Service]):
         running or paused update is not affected, and a rollback does not undo the change.
         """
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
-        """Give the service a new spec, or change keywords of the one it has.
+        """Give the service a new spec, or change keywords of its current spec.
 
         ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
         it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
         ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
-        replaces what this handle last saw, and is refused (``OutOfSequence``) if somebody set
-        another one meanwhile: ``await service.refresh()`` and retry.
+        replaces what this handle last saw, and is refused (``OutOfSequence``) if another client has
+        set a spec meanwhile: ``await service.refresh()`` and retry.
         """
     def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
@@ -1299,12 +1304,14 @@ class ServiceHandle(Handle[Service]):
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
-        ``monitored``, every task must also have run for the service's monitor period (5 s without
-        one), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded`` after
-        ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        ``monitored``, every task must also have run for the service's monitor period (5 s by
+        default), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded``
+        after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
     def progress(self) -> Progress:
-        """Return the service's progress: slots wanted and done, and what the others wait for."""
+        """Return the service's progress: how many slots are wanted and done, and what the remaining
+        slots are waiting for.
+        """
     def update_progress(self) -> Stream[UpdateStep]:
         """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
         come: ``async for step in service.update_progress(): print(step)``.
@@ -1391,9 +1398,9 @@ class StackHandle(Handle[DeployedStack]):
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
-        the deployment created are removed, those that it removed are recreated, and the others get
-        their previous specs. If a service was changed by other means since then, only that change
-        is undone. A second rollback undoes the first.
+        the deployment created are removed, services that it removed are recreated, and all other
+        services get their previous specs. If a service was changed by other means since then, only
+        that change is undone. A second rollback undoes the first.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
@@ -1425,12 +1432,13 @@ class Stacks(Collection[StackHandle]):
 
         Objects that are unchanged are left alone. A changed secret or config becomes a new version
         (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that
-        the files use, by default those of this process. ``prune`` removes the stack's objects that
-        are no longer in the files. ``with_registry_auth`` gives the services the credentials that
-        the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
-        to ask registries for the current digests: ``always``, for a ``changed`` image, or
-        ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
-        compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
+        the files use, by default this process's environment. ``prune`` removes the stack's objects
+        that are no longer in the files. ``with_registry_auth`` gives the services the credentials
+        that the docker CLI keeps for this user; without it, they keep their current credentials.
+        ``resolve_image`` says when to ask registries for the current digests: ``always``, for a
+        ``changed`` image, or ``never``. ``dialect="compose"`` reads env files, ``.env`` and
+        variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
+        from ``COMPOSE_PROFILES``.
 
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
         swarm does not have, and what creating and updating the parts would raise.

@@ -196,7 +196,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
-        node belongs to none of them, and ends with the last one. See docs/replicas.md.
+        node runs in a separate process, which ends when the last of these processes has ended. See
+        docs/replicas.md.
         """
         return _start_node("open_or_init", locals())
 
@@ -222,13 +223,13 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         ``peers`` lists the replicas, or is one DNS name for all of them. They share a ``secret``
         from :func:`new_secret`; a list accepts several, for a rotation. Every replica can use the
-        whole API. ``managers`` of them (by default all that are listed) vote, and the others take
-        over the votes of those that stop or fail.
+        whole API. ``managers`` is the number of replicas that vote, by default all listed replicas.
+        The remaining replicas are spares, which take over the votes of replicas that stop or fail.
 
-        With ``elastic`` (the default for a DNS name), replicas may leave for good: one that stops
-        gives up its vote, and dead ones are removed. ``bootstrap_expect`` replicas (by default
-        ``managers``) must answer before a swarm is founded; with 1, replicas that cannot see each
-        other may found two. The other keywords are those of :meth:`open_or_init`. See
+        With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
+        stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
+        default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
+        see each other may found two. The other keywords are those of :meth:`open_or_init`. See
         docs/replicas.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
@@ -258,12 +259,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
           ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
 
-        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and
-        one to Docker is read-only.
+        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
+        connection to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
         if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
-        is not a running manager (:class:`Daemon` can make pyswarm's daemon one).
+        is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
         """
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
@@ -371,9 +372,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
         The swarm keeps working, and the join tokens change when the rotation ends. Follow it with
-        ``await rotation.wait()``, or ``async for progress in rotation``. Another call starts over;
-        one with the current root's ``cert`` cancels it. ``cross_signed`` (the new root, signed by
-        the current one) is needed if the swarm lacks the current key. Raises ``InvalidArgument``.
+        ``await rotation.wait()``, or ``async for progress in rotation``. A second call starts the
+        rotation over, or cancels it if ``cert`` is the current root. ``cross_signed`` (the new
+        root, signed by the current one) is needed if the swarm lacks the current key. Raises
+        ``InvalidArgument``.
         """
         return await sdk.authority.rotate_ca(self._member, cert, key, cross_signed)
 
@@ -449,10 +451,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> Startable[sdk.Dashboard]:
         """Serve the web dashboard during the block, at its ``url``.
 
-        The dashboard is read-only. On a loopback address, programs of this host can read it. On
-        others, it is served over TLS with ``certificate`` (PEM files of certificate and key), and
-        its address contains a secret ``token``. See docs/monitoring.md. Raises ``InvalidArgument``,
-        ``AlreadyExists`` and ``Unavailable`` for the address.
+        The dashboard is read-only. On a loopback address, programs of this host can read it. On any
+        other address, it is served over TLS with ``certificate`` (PEM files of certificate and
+        key), and its address contains a secret ``token``. See docs/monitoring.md. Raises
+        ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
         """
         if certificate is not None:
             cert, key = certificate
@@ -474,11 +476,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
-        ``rule`` is any function, also an asynchronous one, of a :class:`Load`. It returns a number
+        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number
         of replicas, None for no change, or a pair of either and the reason. The default aims at
         tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
-        seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
-        change with its reason. If the rule raises, this is logged and the service stays as it is.
+        seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
+        each change with its reason. If the rule raises, this is logged and the service stays as it
+        is.
         """
         options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscale(self.services, service, options)

@@ -1,8 +1,8 @@
 """The exceptions of pyswarm, all derived from :class:`SwarmError`.
 
-Each class is one kind of failure. It has a ``code`` (as in gRPC), which APIs map to their own, and
-can have a ``hint``: what the user can do next. Handle errors by class or code, never by message. An
-internal programming error is an ``AssertionError``.
+Each class is one kind of failure. It has a ``code`` (as in gRPC), which APIs map to their own
+status codes, and can have a ``hint``: what the user can do next. Handle errors by class or code,
+never by message. An internal programming error is an ``AssertionError``.
 """
 
 from __future__ import annotations
@@ -73,8 +73,8 @@ class InvalidArgument(SwarmError):
 
 
 class UnknownKeyword(InvalidArgument, TypeError):
-    """A function was called with a keyword that it does not accept. The message suggests the
-    nearest one. Like Python's own error, it is also a ``TypeError``."""
+    """A function was called with a keyword that it does not accept. The message suggests the most
+    similar keyword. Like Python's own error, it is also a ``TypeError``."""
 
 
 class NotFound(SwarmError):
@@ -143,7 +143,7 @@ class RemoteError(SwarmError):
     def of(
         cls, summary: str, kind: str = "", message: str = "", traceback: str = ""
     ) -> RemoteError:
-        """Return an error that shows the remote traceback below its own."""
+        """Return an error that shows the remote traceback below the local traceback."""
         error = cls(summary, details={"type": kind, "message": message, "traceback": traceback})
         if traceback:
             error.add_note(traceback.rstrip())

@@ -68,7 +68,8 @@ def _accepted_keywords(function: Callable[..., object]) -> dict[str, None] | Non
     names: list[str] = []
     for parameter in inspect.signature(function).parameters.values():
         if parameter.kind is parameter.VAR_KEYWORD:
-            # Resolve only this annotation: the others may name classes that are not imported.
+            # Resolve only this annotation: the function's other annotations may name classes that
+            # are not imported.
             match = re.fullmatch(r"Unpack\[([\w.]+)\]", str(parameter.annotation))
             if match is None:
                 return None

@@ -97,8 +97,9 @@ class Machine(Protocol[InputT]):
 class Reconciler(Protocol[TxT, ChangeT]):
     """Brings the store in line with what users want.
 
-    ``now`` is cluster time. The fields are a cache: the class method ``rebuild(view, now)`` creates
-    a reconciler from the store that decides like a long-lived one.
+    ``now`` is cluster time. A reconciler's fields are only a cache: the class method
+    ``rebuild(view, now)`` creates a new reconciler from the store, which makes the same decisions
+    as a reconciler that has been running all along.
     """
 
     def reconcile(self, tx: TxT, changed: Sequence[ChangeT], now: float, rng: Rng, /) -> None:

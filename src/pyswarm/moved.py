@@ -248,7 +248,8 @@ MODULES = {
     "testing.raft_text": "testing.raft.text",
     "testing.raft_world": "testing.raft.world",
 }
-"""Current module paths by their old ones. A package's row also covers the modules below it."""
+"""Maps each old module path to its current path. A package's row also covers the modules below
+it."""
 
 NAMES = {
     "api.asks.Host": "docker.api.operations.HostOperation",
@@ -315,7 +316,7 @@ NAMES = {
     "runtime.web.Page": "web.Dashboard",
     "sim.checkers.check_twins": "invariants.state.check_rebuilt_reconcilers",
 }
-"""Current names by their old ones, for names that were renamed or left their module."""
+"""Maps each old name to its current name, for names that were renamed or left their module."""
 
 
 def current_path(module: str) -> str | None:

@@ -115,7 +115,7 @@ def _socket_of(state_dir: str) -> Path:
 
 
 def _secret_for(address: str) -> list[str] | None:
-    """Return the secrets for a ``pyswarm://`` address, one from each line; None for any other."""
+    """Return the secrets for a ``pyswarm://`` address, one per line; None for any other address."""
     from pyswarm.document.reader import decode
 
     ctx = click.get_current_context(silent=True)

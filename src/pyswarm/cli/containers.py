@@ -47,8 +47,8 @@ def _with_engine(control: str, action: Callable[[EngineClient], Awaitable[T]]) -
 
 
 async def _container_id(client: EngineClient, reference: str) -> str:
-    """Return the container of the running task on this node that ``reference`` names. For a service
-    with several tasks here, that is the first one by name."""
+    """Return the container of the running task on this node that ``reference`` names. If a service
+    has several tasks here, the first task by name is chosen."""
     from pyswarm.docker.client.engine import fields, items
 
     def is_named(labels: Mapping[str, str]) -> bool:
@@ -182,7 +182,8 @@ def _raw_terminal() -> Iterator[None]:
 
 
 async def _relay(execution: Execution, command: Command) -> int:
-    """Connect the command's streams to this process's, and return its exit code."""
+    """Connect the command's streams to this process's standard streams, and return its exit
+    code."""
     import trio
 
     async def pass_input() -> None:

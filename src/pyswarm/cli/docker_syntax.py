@@ -24,7 +24,7 @@ HELP = {
     "config_add": "A config that tasks receive as a file: NAME, or source=NAME,target=FILE.",
     "network_add": "A network that tasks are attached to.",
 }
-"""The help of flags for which the docstring of the keyword does not fit."""
+"""Help texts that replace a service keyword's docstring, where that would not suit the flag."""
 
 ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
 MOUNT_FIELDS = (
@@ -103,13 +103,15 @@ def host_entry(text: str) -> str:
 
 
 def variable(text: str) -> str:
-    """Give a variable without a value the one that it has in this process, if any."""
+    """Expand ``NAME`` to ``NAME=VALUE`` if this process's environment has that variable. Any other
+    string is returned unchanged."""
     return f"{text}={os.environ[text]}" if "=" not in text and text in os.environ else text
 
 
 def env_file(path: str) -> list[str]:
-    """Return the variables of a file as ``NAME=VALUE``. As in Docker, values are literal, and a
-    name alone has its value in this process or is left out."""
+    """Return the variables of a file as ``NAME=VALUE``. As in Docker, values are literal. A line
+    with only a name takes its value from this process's environment, and is skipped if the variable
+    is not set there."""
     from pyswarm.compose.envfiles import literal_variables
     from pyswarm.document.reader import SIZE_MAX
 

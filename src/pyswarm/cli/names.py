@@ -15,7 +15,7 @@ from pyswarm.errors import SwarmError, Unavailable
 T = TypeVar("T")
 
 HAS_FAILED = "pyswarm.failed"
-"""The key in ``Context.meta`` of whether one of the command's names has failed."""
+"""The ``Context.meta`` key that is set if the command has failed for one of its names."""
 
 
 def for_each_name(names: Iterable[str], action: Callable[[str], T]) -> list[T]:

@@ -38,7 +38,7 @@ USER_MAPPINGS = ("labels", "options", "sysctls")
 """The endings of fields whose keys the user chooses, so that an empty value has a meaning."""
 
 AS_JSON = "pyswarm.json"
-"""The key in ``Context.meta`` of whether the command was given ``--json``."""
+"""The ``Context.meta`` key that stores whether the command was given ``--json``."""
 
 Column = str | Callable[[dict[str, Any]], str]
 """The key of a row's cell, or a function that formats the cell and is named like the column."""

@@ -113,7 +113,7 @@ class ServiceProgress:
         self._problems: dict[str, TaskProblem] = {}
 
     def services(self) -> list[ServiceHandle]:
-        """Return those of the services that still exist."""
+        """Return the watched services that still exist."""
         return self._cluster.services.list(id=[*self._changed_at]) if self._changed_at else []
 
     def poll(self, is_final: bool = False) -> list[Row]:
@@ -148,8 +148,8 @@ class ServiceProgress:
     def _latest_problem(
         self, service: Service, tasks: Sequence[Task], nodes: Mapping[str, str]
     ) -> TaskProblem | None:
-        """Return the latest problem since the service was changed. One from before this command
-        counts only while the service still suffers from it."""
+        """Return the latest problem since the service was changed. A problem from before this
+        command counts only while the service still suffers from it."""
         since = self._changed_at[service.id]
         if not summarize(service, tasks, time.time()).problem:
             since = max(since, self._began)
@@ -231,7 +231,8 @@ def _line_display(as_json: bool) -> Show:
 
 
 def _render_frame(rows: Sequence[Row], error: str, height: int) -> Text:
-    """Return the rows as a terminal shows them. Unfinished ones come first if they do not fit."""
+    """Return the rows as a terminal shows them. If not all rows fit, the unfinished rows come
+    first."""
     from rich.text import Text
 
     if len(rows) > height // 2:

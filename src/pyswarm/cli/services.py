@@ -106,7 +106,8 @@ def _wait_and_report(
 
 
 def _pop_waiting_options(values: dict[str, Any]) -> dict[str, Any]:
-    """Remove the shared options from ``values``, and return those that control the waiting."""
+    """Remove the shared options from ``values``, and return the options that control the
+    waiting."""
     del values["as_json"]
     waiting = {name: values.pop(name) for name in ("detach", "quiet", "timeout")}
     check_detach(waiting["detach"], waiting["timeout"])

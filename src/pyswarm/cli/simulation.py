@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyswarm.sim.campaign import Plan
 
 SECONDS_DEFAULT = 60.0  # the virtual length of a history, enough for elections and updates
-MANAGERS_DEFAULT = 3  # the smallest number that survives the loss of one
+MANAGERS_DEFAULT = 3  # the smallest swarm that survives the loss of a manager
 WORKERS_DEFAULT = 5
 HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of work
 
@@ -135,7 +135,8 @@ def simulate(
 
 
 def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) -> Iterator[History]:
-    """Yield the histories of these seeds: first those in ``log``, which are not run again."""
+    """Yield the histories of these seeds: the histories in ``log`` come first, and are not run
+    again."""
     from concurrent.futures import ProcessPoolExecutor  # it would slow the start of every command
 
     logged = read_log(log, plan) if log is not None else {}

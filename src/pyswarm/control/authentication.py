@@ -42,7 +42,7 @@ async def authenticate_replica(
 ) -> Description | None:
     """Run the client's side. Return None if the peer has another secret.
 
-    ``certificate`` is the one that the peer presented. Raises ``BadFrame``.
+    ``certificate`` is the peer's TLS certificate. Raises ``BadFrame``.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
     await frames.write([nonce])
@@ -60,7 +60,7 @@ async def authenticate_client(
 ) -> bool:
     """Run the replica's side, and return whether the client knows one of its secrets.
 
-    ``certificate`` is the one that this replica presented. Raises ``BadFrame``.
+    ``certificate`` is this replica's TLS certificate. Raises ``BadFrame``.
     """
     (clients_nonce,) = await _read(frames, 1)
     nonce = secrets.token_bytes(NONCE_BYTES)

@@ -54,7 +54,7 @@ class _PendingCall:
 
 
 class Connection:
-    """A client of a daemon, over one socket after another.
+    """A logical connection to a daemon, which continues on a new socket when its socket closes.
 
     Calls wait for the next socket while there is none. When a socket closes, open streams raise
     ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.

@@ -1,13 +1,13 @@
 """Encodes the arguments and results of methods as plain data for the control socket.
 
 Values that msgpack knows stay as they are. Everything else is a pair ``[tag, content]``; lists
-themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only those of
-:mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, a handle
-as the object that it holds, and a plan as its parts. Fields that the peer's version lacks are left
-out.
+themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only the classes
+in :mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, a
+handle as the object that it holds, and a plan as its parts. Fields that the peer's version lacks
+are left out.
 
-No secret is sent, except one that the method asks for by name (a token, the unlock key): secrets'
-payloads and the swarm's keys are blanked.
+The payloads of secrets and the swarm's keys are blanked. A secret value is sent only as the result
+of a method whose purpose is to return it, such as a join token or the unlock key.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class Wire:
         )
 
     def _contents(self, value: Any) -> list[Any]:
-        """Return the fields that the peer knows. A client also sends a newer one that it has set,
+        """Return the fields that the peer knows. A client also sends a newer field that it has set,
         so that an older daemon refuses the call rather than ignoring a part of it."""
         fields = list(attrs.fields(type(value)))
         while fields and fields[-1].metadata.get("since", 1) > self.peer_format:

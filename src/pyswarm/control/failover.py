@@ -1,8 +1,9 @@
 """Keeps a client of ``pyswarm://`` connected to a working replica.
 
-The client leaves a replica that closes the connection. It also leaves one that is silent or has no
-leader, but only for a replica that has a leader. :class:`~.client.Connection` then repeats the
-unanswered calls, and the swarm applies each of them once.
+The client leaves a replica that closes the connection. It also leaves a replica that is silent or
+has no leader, but only once it has found another replica that has a leader.
+:class:`~.client.Connection` then repeats the unanswered calls, and the swarm applies each of them
+once.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model.strings import trimmed
 
 RESOLVE_S = 5.0  # the resolver's own timeout for one attempt
-CONNECT_S = 5.0  # the timeout of connecting and authenticating, which is also the replica's
+CONNECT_S = 5.0  # the timeout for connecting and authenticating; replicas use the same timeout
 STAGGER_S = 0.25  # how long one attempt runs before the next address is tried too (RFC 8305)
 RETRY_FIRST_S, RETRY_MAX_S = 0.05, 1.0  # the pauses between two rounds through all addresses
 
@@ -48,11 +49,11 @@ FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a r
 SEARCH_AFTER_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
 # After a silence this long, it closes the connection even if there is no other.
 DISCONNECT_AFTER_S = 10.0
-LEADERLESS_PULSES = 2  # an ordinary election is over before the second one
+LEADERLESS_PULSES = 2  # an ordinary election is over before the second pulse
 
 ELECTION_S = 10.0
 """How long the errors of a replica without a leader stay deferred, counted from the first sign of
-trouble. The other replicas may need this time to elect one."""
+trouble. The other replicas may need this time to elect a leader."""
 
 WRONG_SECRET = "it has another secret"
 EXAMPLE = "the form is pyswarm://NAME or pyswarm://10.0.0.5,10.0.0.6:2378"
@@ -84,7 +85,7 @@ class _Replica:
 
 
 class Failover:
-    """Finds the replicas behind a URL, and runs a connection on one after another."""
+    """Finds the replicas behind a URL, and moves a connection between them as they fail."""
 
     def __init__(self, url: str, secret: str | Sequence[str]) -> None:
         """Check the arguments. Raises ``InvalidArgument``."""
@@ -95,7 +96,7 @@ class Failover:
         self._last: Description | None = None
         self._successor: _Replica | None = None
         self._reasons: dict[str, str] = {}  # why each address failed in the last round
-        self._random = random.Random()  # the application may have seeded the global one
+        self._random = random.Random()  # the application may have seeded the global generator
         self.url: str = SWARM_SCHEME + ",".join(map(str, self._entries))
 
     async def run(self, connection: Connection) -> None:

@@ -45,7 +45,8 @@ def not_started(directory: Path, timeout: float) -> Unavailable:
 
 @contextmanager
 def socket_path(directory: Path) -> Iterator[str]:
-    """Return the socket's path. On Linux, a long one is shortened through ``/proc/self/fd``."""
+    """Return the socket's path. On Linux, a path that is too long is shortened through
+    ``/proc/self/fd``."""
     path = os.fspath(directory / SOCKET)
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):
         yield path

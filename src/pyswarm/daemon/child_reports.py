@@ -93,7 +93,7 @@ class Reports(logging.Handler):
 
 
 def _plain(value: Any) -> Any:
-    """Return a value in the types of the control protocol; others become their text."""
+    """Return a value in the types of the control protocol; values of other types become strings."""
     if value is None or type(value) in (bool, float) or (type(value) is int and abs(value) < 2**63):
         return value
     if isinstance(value, Mapping):

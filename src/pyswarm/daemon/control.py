@@ -18,14 +18,15 @@ from pyswarm.daemon.host import Host
 from pyswarm.daemon.rpc_methods import HostMethods
 from pyswarm.ioutil.listener import ListenAddress, accept_all, listening
 
-CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
+CONNECTIONS_MAX = 32  # further connections wait for a free slot; the clients are people and scripts
 
 
 @asynccontextmanager
 async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIterator[None]:
     """Serve the control socket at ``path`` for the duration of the block, then remove it.
 
-    The new socket replaces that of a dead process. Raises ``AlreadyExists`` and ``Unavailable``.
+    The new socket replaces a socket that a dead process has left. Raises ``AlreadyExists`` and
+    ``Unavailable``.
     """
     control = ControlServer(host, make_cluster, HostMethods(host))
     limiter = trio.CapacityLimiter(CONNECTIONS_MAX)

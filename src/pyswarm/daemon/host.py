@@ -7,8 +7,9 @@ A host has at most one node. It is in one of five states::
     (start)  ──▶ locked ──unlock──▶ active             any ──leave by force──▶ inactive
     (start)  ──▶ error: the disk or the address cannot be used; ``HostStatus.error`` says why
 
-Commands run one at a time. Each checks all that it can before it changes anything, and one that
-fails leaves the host as it was. A command that has begun continues if its caller is cancelled.
+Commands run one at a time. Each command checks all that it can before it changes anything, and a
+command that fails leaves the host as it was. A command that has begun continues if its caller is
+cancelled.
 """
 
 from __future__ import annotations
@@ -204,7 +205,8 @@ class Host:
         return self._idle_executor
 
     async def close_idle(self) -> None:
-        """Close the executor for queries outside a swarm: a node creates its own."""
+        """Close the executor that answers queries outside a swarm. A starting node creates a new
+        executor."""
         idle, self._idle_executor = self._idle_executor, None
         if idle is not None:
             with trio.CancelScope(shield=True):
@@ -381,7 +383,8 @@ class Host:
         member = self._manager()
         node_addresses = self._checked_addresses(request)
         validate_swarm_spec(request.spec)
-        if request.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
+        # No address was requested, so keep the current addresses.
+        if request.listen_addr == addresses.DEFAULT_LISTEN:
             node_addresses = attrs.evolve(node_addresses, listen=self._addresses.listen)
             node_addresses = attrs.evolve(
                 node_addresses, advertise=node_addresses.advertise or self._addresses.advertise
@@ -451,8 +454,8 @@ class Host:
     def _checked_addresses(self, request: InitSwarm | JoinSwarm) -> SavedAddresses:
         """Return the requested addresses, checked. Raises ``InvalidArgument``.
 
-        A joining node can do without an address to advertise, so an invalid one is ignored with a
-        warning in the log, as Docker was observed to do.
+        A joining node can do without an address to advertise, so an invalid address is ignored with
+        a warning in the log, as Docker was observed to do.
         """
         if not request.listen_addr:
             raise InvalidArgument('invalid ListenAddr "": invalid empty address')

@@ -35,8 +35,8 @@ DASHBOARD_URL_FILE = "page-address"
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-"""Operators and logrotate send these to reload a daemon or reopen its log; this one has neither a
-configuration file nor a log file."""
+"""Operators and logrotate send these to reload a daemon or reopen its log; this daemon has neither
+a configuration file nor a log file."""
 
 
 @attrs.frozen(kw_only=True)
@@ -59,7 +59,8 @@ class DaemonConfig:
     web: str = ""
     """Where the dashboard and the metrics are served: ``127.0.0.1:8090``; "" for nowhere."""
     web_certificate: tuple[Path, Path] | None = None
-    """The dashboard's certificate and key; None: a self-signed one, if it needs one."""
+    """The dashboard's certificate and key; with None, a self-signed certificate is used if TLS is
+    needed."""
 
 
 def _record_control_socket(control: Path, state_dir: Path) -> None:

@@ -153,7 +153,7 @@ async def rotate_ca(
     cross_signed_pem = _pem(cross_signed, "cross_signed")
     await check_external(member, cert_pem, key_pem)
 
-    def make(swarm: Swarm) -> UpdateSwarm:
+    def make_request(swarm: Swarm) -> UpdateSwarm:
         ca = attrs.evolve(
             swarm.spec.ca,
             signing_ca_cert=cert_pem,
@@ -163,7 +163,7 @@ async def rotate_ca(
         request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
         return with_root(member, request, swarm, cross_signed=cross_signed_pem)
 
-    written = await change_swarm(member, make)
+    written = await change_swarm(member, make_request)
     rotation = written.root_ca.rotation
     return Rotation(member, written.root_ca.cert if rotation is None else rotation.cert)
 

@@ -45,10 +45,10 @@ async def unlock_key(member: StoreBackend) -> str:
 async def rotate_unlock_key(member: StoreBackend) -> str:
     """Create a new unlock key for all running managers. Returns "" while autolock is off."""
 
-    def make(swarm: Swarm) -> UpdateSwarm:
+    def make_request(swarm: Swarm) -> UpdateSwarm:
         fresh = core.UnlockKey.generate().key if swarm.spec.autolock else None
         return UpdateSwarm(swarm.version, swarm.spec, rotate_unlock_key=fresh)
 
-    written = await change_swarm(member, make)
+    written = await change_swarm(member, make_request)
     await member.wait_unlock_key_in_use(written)
     return await member.unlock_key_of(written)

@@ -1,4 +1,4 @@
-"""Calls a function of the application that works under a lease, and stops it again."""
+"""Runs the application's function for a singleton or a controller, and stops it on cancellation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The ``watches`` of a controller: changes to things that its objects do not own."""
+"""The ``watches`` of a controller, which trigger calls when nodes, services or objects change that
+the controller's objects do not own."""
 
 from __future__ import annotations
 
@@ -53,8 +54,8 @@ class ControllerWatch:
     async def follow(
         self, trigger: Callable[[Names], None], *, task_status: trio.TaskStatus[None]
     ) -> None:
-        """Call ``trigger`` with the objects that each change concerns. The task has started once
-        it knows the present state, so that no later change is missed."""
+        """For each change, call ``trigger`` with the names of the objects to reconcile. The task
+        counts as started once it has read the current state, so that no later change is missed."""
         mirror = core.ObjectMirror()
         with closing(ObjectUpdates(self.backend, self.kind, is_builtin=self.is_builtin)) as source:
             for update in await source.take() or ():
@@ -76,7 +77,7 @@ class ControllerWatch:
                 if (names := await call_user(self.selector, handle)) is None:
                     return None
                 selected += _checked_names(names)
-        except Exception as error:  # a needless call is harmless, and a missing one is not
+        except Exception as error:  # reconcile all objects: that is harmless, unlike a missed call
             fields = {"watch": self.kind, "error": exception_text(error), "exc": error}
             log_event(self.backend.node_id, "controller.watch-failed", "warning", fields)
             return None
@@ -84,7 +85,8 @@ class ControllerWatch:
 
 
 def _changed(mirror: core.ObjectMirror, update: core.Update) -> list[Any]:
-    """Apply an update. Return what has changed, both as it was and as it is."""
+    """Apply an update. Return the old and the new value of what has changed, or nothing if only its
+    version has."""
     before = mirror.objects.get(update[1].id) if update[0] == "put" else None
     changed = [value for _, value in mirror.apply(update)]
     if before is None or not changed:

@@ -1,9 +1,13 @@
 """Controllers: the application's ``reconcile`` function, called for each object that needs it.
 
-A controller is a singleton, so one instance is active and its writes are fenced. In that instance,
-one task follows the objects and fills a :class:`WorkQueue`, as does one for each watch. Another
-starts the calls, and a last one stores their outcomes, many in one request. An object stays busy
-until its outcome is stored. Nothing polls.
+A controller is a singleton, so one instance is active and its writes are fenced. The active
+instance runs these trio tasks, none of which polls:
+
+- ``_follow``, and one task for each watch, follow changes and fill a :class:`WorkQueue`.
+- ``_dispatch`` takes objects from the queue and starts a call for each.
+- ``_Recorder.run`` stores the outcomes of the calls, many in one request.
+
+An object is not taken from the queue again until the outcome of its call has been stored.
 """
 
 from __future__ import annotations
@@ -51,8 +55,9 @@ if TYPE_CHECKING:
     from pyswarm import Cluster
 
 ERROR_CHARACTERS_MAX = 2048  # the limit of an object's `error`; the log has the whole traceback
-BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB  # of one request; a turn takes about as much
-BATCH_S = 0.02  # how long an outcome waits for those of other calls, to share their commit
+# The limits of one request, which are about the size of one turn of the leader.
+BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB
+BATCH_S = 0.02  # how long an outcome waits for further outcomes, so that they share a commit
 REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
 RETRY_S = 0.5  # the pause after a request that found no leader
 
@@ -77,7 +82,7 @@ class Requeue:
 @exported_by("pyswarm")
 @attrs.frozen
 class ControllerMetrics:
-    """The work of one controller in this process. The counts begin with its block."""
+    """The metrics of one controller in this process, counted from the start of its block."""
 
     kind: str
     is_active: bool
@@ -128,7 +133,8 @@ class ControllerOptions(Generic[S]):
 
 @attrs.frozen
 class _Outcome:
-    """The result of one call for the object ``seen``."""
+    """The result of one call. ``seen`` is the object as the call received it, and ``again_at`` is
+    the time of the next call if the function returned a ``Requeue``."""
 
     seen: Resource
     observed_generation: int
@@ -229,31 +235,33 @@ async def _retry_while_unavailable(
 
 
 class _ActiveController(Generic[S]):
-    """A controller for as long as it holds its lock."""
+    """The state of a controller that holds its lock. It is discarded when the lock is lost."""
 
     def __init__(self, control: ControllerOptions[S], lease: Lease, owner: Controller) -> None:
-        self._control = control
+        self._options = control
         self._lease = lease
         self._owner = owner
         self._backend = lease.cluster._backend
         self._requests = ObjectRequests(self._backend)
         self._mirror = core.ObjectMirror()
-        self._ids: dict[str, str] = {}  # by the object's name in lower case
+        self._ids: dict[str, str] = {}  # the id of each object, by its name in lower case
         self.queue = core.WorkQueue()
         self._has_work = trio.Event()
         self.calls: dict[str, _Call] = {}  # by the object's id, oldest first
-        self._successors: dict[str, list[str]] = {}
-        """For each name that has a call, the ids of newer objects of that name that wait for it."""
+        self._waiting_for_name: dict[str, list[str]] = {}
+        """The keys are the names of the objects whose calls are running. If an object is removed
+        and created again meanwhile, the new object's id waits in the list until that call has
+        ended."""
         self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that were stored but that the watch has not delivered yet."""
 
     async def run(self) -> None:
-        kind = self._control.objects.kind
-        await self._requests._set_finalizer(kind, self._control.finalize is not None)
+        kind = self._options.objects.kind
+        await self._requests._set_finalizer(kind, self._options.finalize is not None)
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                for watch in self._control.watches:
+                for watch in self._options.watches:
                     await nursery.start(watch.follow, partial(self._trigger, f"watch {watch.kind}"))
                 nursery.start_soon(self._dispatch, nursery)
                 nursery.start_soon(self._recorder.run)
@@ -312,22 +320,23 @@ class _ActiveController(Generic[S]):
         while True:
             self._has_work, now = trio.Event(), trio.current_time()
             self.queue.advance(now)
-            while len(self.calls) < self._control.concurrency and (id := self.queue.take(now)):
+            while len(self.calls) < self._options.concurrency and (id := self.queue.take(now)):
                 resource = self._mirror.objects[id]
-                if (name := _name_of(resource)) in self._successors:
-                    self._successors[name].append(id)
+                if (name := _name_of(resource)) in self._waiting_for_name:
+                    self._waiting_for_name[name].append(id)
                     continue
-                self._successors[name] = []
+                self._waiting_for_name[name] = []
                 if (recorded := self._recorded.get(id)) is not None:
                     resource = recorded.applied_to(resource)
-                self.calls[id] = _Call(resource, self._lease, self._control.timeout)
+                self.calls[id] = _Call(resource, self._lease, self._options.timeout)
                 nursery.start_soon(self._run_call, self.calls[id])
             due = self.queue.wake_at()
             with trio.move_on_at(min(self._report_slow(now), math.inf if due is None else due)):
                 await self._has_work.wait()
 
     def _report_slow(self, now: float) -> float:
-        """Report the calls that have become slow, and return when the next one will."""
+        """Report the calls that have become slow. Return the time at which the next call becomes
+        slow."""
         for call in self.calls.values():
             if now < call.began_at + SLOW_S:
                 return call.began_at + SLOW_S
@@ -341,25 +350,25 @@ class _ActiveController(Generic[S]):
         resource = call.resource
         try:
             outcome = await self._attempt(call)
-        except Exception as problem:
-            error = truncated(exception_text(problem), ERROR_CHARACTERS_MAX)
+        except Exception as exception:
+            error = truncated(exception_text(exception), ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
             if error != resource.error:
-                self._log("controller.failed", resource, error=error, exc=problem)
+                self._log("controller.failed", resource, error=error, exc=exception)
         self._finish_call(call, outcome)
         if outcome is not None:  # a removed object stays busy until the watch shows its removal
             if call.is_slow or outcome.applied_to(resource) != resource:
                 await self._store(outcome)
-            await call.callback.wait_ended()  # a name never has two calls at once
+            await call.callback.wait_ended()  # two calls for one name must never overlap
             self._release(outcome)
-        for id in self._successors.pop(_name_of(resource)):
+        for id in self._waiting_for_name.pop(_name_of(resource)):
             self.queue.put_back(id, trio.current_time())
         self._has_work.set()
 
     async def _attempt(self, call: _Call) -> _Outcome | None:
         """Reconcile or finalize an object; return None once it is removed."""
-        resource, control = call.resource, self._control
-        function = control.finalize if resource.pending_delete else control.reconcile
+        resource, options = call.resource, self._options
+        function = options.finalize if resource.pending_delete else options.reconcile
         result = None if function is None else await self._invoke(call, function)
         if call.is_obsolete:
             return _Outcome(resource, resource.observed_generation, resource.status)
@@ -373,14 +382,14 @@ class _ActiveController(Generic[S]):
 
     async def _invoke(self, call: _Call, function: Callable[..., object]) -> object:
         cluster = self._lease._cluster_for(call.resource.id)
-        handle = ObjectHandle(cluster._backend, self._control.objects._codec, call.resource)
+        handle = ObjectHandle(cluster._backend, self._options.objects._codec, call.resource)
         handle._stop = call.stop
         with call.scope:
             await trio.lowlevel.checkpoint_if_cancelled()
             return await call.callback.run(function, handle, cluster)
         if call.is_obsolete:
             return None
-        raise DeadlineExceeded(f"the call did not end within {self._control.timeout:g} s")
+        raise DeadlineExceeded(f"the call did not end within {self._options.timeout:g} s")
 
     def _finish_call(self, call: _Call, outcome: _Outcome | None) -> None:
         """Record the end of a call, and free its concurrency slot."""
@@ -406,8 +415,8 @@ class _ActiveController(Generic[S]):
             self.queue.succeeded(id, now, outcome.again_at)
 
     def _log(self, event: str, resource: Resource, **fields: object) -> None:
-        about = {"kind": resource.spec.kind, "object": core.object_name(resource)}
-        log_event(self._backend.node_id, event, "warning", {**about, **fields})
+        object_fields = {"kind": resource.spec.kind, "object": core.object_name(resource)}
+        log_event(self._backend.node_id, event, "warning", {**object_fields, **fields})
 
 
 def _name_of(resource: Resource) -> str:
@@ -416,11 +425,11 @@ def _name_of(resource: Resource) -> str:
 
 @exported_by("pyswarm")
 class Controller(Singleton):
-    """This process's part in a controller, from :meth:`Cluster.controller`."""
+    """The state of a controller in this process, as :meth:`Cluster.controller` returns it."""
 
     def __init__(self, cluster: Cluster, control: ControllerOptions[Any], ttl: float) -> None:
         super().__init__(cluster, control.lock, self._run_active, ttl)
-        self._control = control
+        self._options = control
         self._active: _ActiveController[Any] | None = None
         self._durations = Durations(LONG)
         self._errors = 0
@@ -439,7 +448,7 @@ class Controller(Singleton):
     def _metrics_of(self, active: _ActiveController[Any] | None) -> ControllerMetrics:
         durations = self._durations.histogram()
         return ControllerMetrics(
-            kind=self._control.objects.kind,
+            kind=self._options.objects.kind,
             is_active=self.is_active,
             queue_length=len(active.queue) if active else 0,
             oldest_age=active.queue.oldest_age(trio.current_time()) if active else 0.0,
@@ -450,15 +459,15 @@ class Controller(Singleton):
         )
 
     async def _run_active(self, lease: Lease) -> None:
-        self._active = _ActiveController(self._control, lease, self)
+        self._active = _ActiveController(self._options, lease, self)
         try:
             await self._active.run()
         finally:
             self._active = None
 
     async def _register_and_serve(self, registered: trio.Event) -> None:
-        if self._control.finalize is not None:
-            requests, kind = ObjectRequests(self._backend), self._control.objects.kind
+        if self._options.finalize is not None:
+            requests, kind = ObjectRequests(self._backend), self._options.objects.kind
             self._backend.unregistered_finalizers.add(kind)
             try:
                 while not self._backend.has_stopped:
@@ -484,7 +493,8 @@ async def controller(
     candidate, registered = Controller(cluster, control, ttl), trio.Event()
     async with run_alongside(partial(candidate._register_and_serve, registered)):
         # The finalizer must be registered before any removal in the block. Without a leader, the
-        # registration continues in the background, and a removal makes up for it.
+        # registration continues in the background, and a removal first registers the finalizer
+        # itself (see `register_finalizers`).
         with trio.move_on_after(FINALIZER_WAIT_S):
             await registered.wait()
         cluster._controllers.append(candidate)

@@ -67,7 +67,8 @@ async def read_stack(
     dialect: Dialect = "stack",
     profiles: Sequence[str] | None = None,
 ) -> Stack:
-    """Read the stack. ``env`` defaults to the process's. Raises ``InvalidArgument``."""
+    """Read the stack. ``env`` defaults to this process's environment. Raises
+    ``InvalidArgument``."""
     if isinstance(files, Stack):
         if files.name != name:
             raise InvalidArgument(f"the stack was read as {files.name!r}, not as {name!r}")
@@ -238,7 +239,7 @@ def _keep_docker_deployed_services(
 
     Docker drops keys that pyswarm reads, such as ``tmpfs``. Switching between the two tools must
     not restart such a service, so the keys take effect with its next change. Only pyswarm records
-    an undo plan, so a stack that has one was not deployed by Docker.
+    an undo plan, so a stack with an undo plan was not deployed by Docker.
     """
     if undo_plan(view, stack.name) is not None:
         return stack

@@ -193,7 +193,8 @@ class _Attempt:
         name = f"run-{backend.entropy(8).hex()}"
         options = {**job.options, "command": job.command, "log_driver": "json-file"}
         options |= {"mode": "replicated-job", "restart_condition": "none"}
-        if isinstance(labels := options.get("labels", {}), Mapping):  # others are refused below
+        # Other types are refused below.
+        if isinstance(labels := options.get("labels", {}), Mapping):
             options["labels"] = {**labels, KEEP_OUTPUT: ""}
         spec, locks = spec_from_arguments(name, "", options), unfenced_locks(self.cluster)
         if backend.peer_format < ONE_COMMIT_FORMAT or not (
@@ -217,7 +218,8 @@ class _Attempt:
                 if error.details.get("outcome") == "unknown":  # the job may be running
                     await release(locks, lease)
                     raise
-                # An error of a step, such as an admission function's, names the kind of its object.
+                # If a step of the request was refused, for example by an admission function, the
+                # error's details have the key "kind". Such an error is not retried.
                 is_refused = not isinstance(error, Unavailable) or "kind" in error.details
                 if is_refused or cluster._backend.has_stopped:
                     raise

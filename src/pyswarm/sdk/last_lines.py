@@ -44,7 +44,8 @@ async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]
 
 
 async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -> core.Explanation:
-    """Add the output of the explained task if it failed, or of the failed one that it replaces."""
+    """Add the output of the explained task if it failed, or else of the failed task that it
+    replaces."""
     store = member.store
     task = store.task(explanation.task_id)
     service = store.service(task.service_id) if task is not None else None

@@ -1,7 +1,7 @@
-"""Locks as an application sees them: waiting for one, renewing its lease, and losing it.
+"""The client side of locks: waiting for a lock, renewing its lease, and handling its loss.
 
-The lease is kept in the caller's process, also over ``Cluster.connect``, so that it ends when that
-process dies or pauses. :mod:`pyswarm.node.locks` has the leader's side.
+The caller's process renews the lease, even over ``Cluster.connect``, so that the lease ends when
+that process dies or pauses. :mod:`pyswarm.node.locks` has the leader's side.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ suspended."""
 
 @exported_by("pyswarm")
 class Locks(ApiObject, target="locks"):
-    """The swarm's locks. :meth:`Cluster.lock` acquires one."""
+    """The swarm's locks. Use :meth:`Cluster.lock` to acquire a lock."""
 
     def __init__(self, member: Backend) -> None:
         self._backend = member
@@ -107,7 +107,8 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _renew(self, id: str) -> None:
-        if await self._member.request(RenewLock(id)) is None:  # a retry, answered from its record
+        # For a retried request, the leader returns the lock's current state: None if it is gone.
+        if await self._member.request(RenewLock(id)) is None:
             raise LeaseLost("the lease has expired")
 
     @writes
@@ -116,7 +117,9 @@ class Locks(ApiObject, target="locks"):
 
     @reads
     async def _wait_granted(self, id: str, version: int) -> int:
-        """Wait until the waiter that ``version`` created has a token; return 0 if it expires."""
+        """Wait until the lock is granted to the queue entry ``id``, and return its fencing token,
+        or 0 if the entry expires first. ``version`` is the log index at which the entry was
+        created."""
 
         def read_token(store: Store) -> int | None:
             lock: Lock | None = store.get("lock", id)
@@ -145,8 +148,10 @@ class Lease(ApiObject):
         self._now = lease_clock()
         self._renewed_at = self._now()
         self._fenced_backends: WeakSet[Backend] = WeakSet()
-        self._is_lost = self._is_revoked = self._refuses_writes = False
-        self._ended = StopSignal(self._backend.loop)  # the holder has to stop, for any reason
+        self._is_lost = False  # whether the lease has expired or was revoked
+        self._is_revoked = False  # whether an operator has released the lock
+        self._refuses_writes = False  # see `_refuse_writes`
+        self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
     @property
     def name(self) -> str:
@@ -160,7 +165,7 @@ class Lease(ApiObject):
 
     @property
     def token(self) -> int:
-        """A fencing token: a 64-bit integer that is greater than that of every earlier holder.
+        """A fencing token: a 64-bit integer that is greater than the token of every earlier holder.
 
         Send it with writes to an outside system that rejects tokens below the highest seen.
         """
@@ -200,7 +205,8 @@ class Lease(ApiObject):
 
     @property
     def _fence(self) -> Fence:
-        return Fence(self._name, 0 if self._refuses_writes else self._token)  # no holder has 0
+        # 0 is never a valid token.
+        return Fence(self._name, 0 if self._refuses_writes else self._token)
 
     def _cluster_for(self, owner: str) -> Cluster:
         """Return the fenced cluster, whose new objects belong to ``owner``."""
@@ -223,12 +229,13 @@ class Lease(ApiObject):
 
     @property
     def _expires_at(self) -> float:
-        """The time of the lease's clock at which the holder gives up."""
+        """The time, by the lease's clock, at which this process considers the lease lost."""
         return self._renewed_at + self._ttl * core.HOLD_FRACTION
 
     @property
     def _deadline(self) -> float:
-        """The same moment by trio's clock, unless the system is suspended before it."""
+        """``_expires_at`` converted to trio's clock. It is too late if the system is suspended
+        meanwhile."""
         now = self._now()
         return self._expires_at + (trio.current_time() - now)
 
@@ -246,8 +253,9 @@ class Lease(ApiObject):
         return self._is_lost
 
     def _mark_lost(self) -> None:
-        """Record that the swarm no longer has this lease. A lease expires here before it expires in
-        the swarm, so one that has not expired here was revoked."""
+        """Record that the swarm no longer has this lease. A lease expires in this process before it
+        expires in the swarm. So if it has not expired here yet, an operator must have revoked
+        it."""
         self._is_revoked = not self._has_expired()
         self._is_lost = True
 
@@ -327,18 +335,19 @@ async def hold_lease(
                 error = truncated(exception_text(problem), core.ERROR_CHARACTERS_MAX)
             raise
         finally:
-            renewing.cancel()  # its task ends while the release is committed
+            renewing.cancel()  # lets the renewal task end while the release is being committed
             is_lost = lease._has_expired()
             lease._ended.set()
             if is_lost:
-                # A caller in another thread may still be in its block, so the lease must expire.
+                # The lock is not released, because a caller in another thread may still be in its
+                # block. The swarm frees the lock when the lease expires there.
                 fields = {"lock": name, "token": lease.token}
                 log_event(backend.node_id, "lock.lost", "warning", fields)
             elif is_complete and releases_later:
                 backend.clean_up_later(partial(release, locks, lease))
             else:
                 is_interrupted = not isinstance(sys.exception(), Exception | None)
-                await release(locks, lease, error, is_patient=not is_interrupted)
+                await release(locks, lease, error, waits_for_retries=not is_interrupted)
     if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
@@ -346,14 +355,15 @@ async def hold_lease(
 async def _acquire(
     cluster: Cluster, locks: Locks, name: str, ttl: float, limit: int, timeout: float | None
 ) -> Lease:
-    """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
+    """Wait for a lock. If the caller loses its place in the queue, as in a network partition, it
+    joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
-    patience = timeout if wait else TRY_TIMEOUT_S
-    deadline = trio.current_time() + patience if patience else inf
+    time_limit = timeout if wait else TRY_TIMEOUT_S
+    deadline = trio.current_time() + time_limit if time_limit else inf
 
     async def leave(lease: Lease) -> None:
-        rest = max(deadline - trio.current_time(), LEAVE_TIMEOUT_S)
-        await release(locks, lease, timeout=min(rest, RELEASE_TIMEOUT_S))
+        remaining = max(deadline - trio.current_time(), LEAVE_TIMEOUT_S)
+        await release(locks, lease, timeout=min(remaining, RELEASE_TIMEOUT_S))
 
     async def acquire_with_retries() -> Lease:
         while True:
@@ -378,17 +388,17 @@ async def _acquire(
     def timeout_error() -> SwarmError:
         if not wait:  # DeadlineExceeded would mean that the lock is held
             return Unavailable(
-                f"lock {name} was not acquired: the swarm did not answer within {patience:g} s",
+                f"lock {name} was not acquired: the swarm did not answer within {time_limit:g} s",
                 hint="check that the swarm has a leader and that this node's process is running",
             )
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
 
-    return await with_timeout(acquire_with_retries, patience, timeout_error)
+    return await with_timeout(acquire_with_retries, time_limit, timeout_error)
 
 
 async def _join_queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
-    limit = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons do not know it
+    limit = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons lack this keyword
     lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **limit)
     if lock is None:
         return False
@@ -406,11 +416,14 @@ async def release(
     lease: Lease,
     error: str = "",
     *,
-    is_patient: bool = False,
+    waits_for_retries: bool = False,
     timeout: float = RELEASE_TIMEOUT_S,
 ) -> None:
-    """Release a lock or leave its queue, and continue in the background after ``timeout`` seconds.
-    The caller waits for more than one attempt only if ``is_patient`` is true."""
+    """Release a lock, or leave its queue.
+
+    The caller waits for the first attempt and, with ``waits_for_retries``, for further attempts
+    too, but at most ``timeout`` seconds. After that, the retries continue in the background.
+    """
     with trio.move_on_after(min(lease.ttl, timeout), shield=True):
         try:
             await locks._release(lease._id, error)
@@ -421,7 +434,7 @@ async def release(
         except SwarmError as problem:
             if not lease.token and not isinstance(problem, Unavailable | DeadlineExceeded):
                 return  # the request to join the queue was refused for the same reason
-        if is_patient:
+        if waits_for_retries:
             lease._refuse_writes()
             await _retry_release(locks, lease, error)
             return
@@ -473,7 +486,7 @@ async def _keep_renewed(
 
 
 async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
-    async def give_up(attempt: trio.CancelScope, at: float) -> None:
+    async def cancel_at(attempt: trio.CancelScope, at: float) -> None:
         await lease._sleep_until(at)
         attempt.cancel()
 
@@ -483,10 +496,10 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
             return
         sent_at = lease._now()
         # A request can be lost without notice, so one attempt must not use up the lease.
-        until = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_FRACTION * 2)
+        attempt_deadline = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_FRACTION * 2)
         try:
             with trio.CancelScope() as attempt:
-                async with run_alongside(partial(give_up, attempt, until)):
+                async with run_alongside(partial(cancel_at, attempt, attempt_deadline)):
                     await locks._renew(lease._id)
                     if not lease._has_expired():
                         lease._renewed_at = sent_at

@@ -185,7 +185,8 @@ class _LogStreamSource:
                     self._error = error
 
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
-        """Open a source for each task that has started and, while following, for each later one."""
+        """Open a source for each task that has started and, while following, for each task that
+        starts later."""
         member = self._member
         while True:
             pending = False

@@ -15,11 +15,13 @@ class SharedOptions(TypedDict, total=False):
     listen_addr: str | None
     """The address that a ``TlsNetwork`` listens on, by default port 2377 of all interfaces."""
     data_path_addr: str | None
-    """The address for the traffic of overlay networks, if it is not the advertised one."""
+    """The address for the traffic of overlay networks, if it differs from the advertised
+    address."""
     availability: core.Availability | str | None
     """Whether a new node takes tasks: ``"active"`` (the default), ``"pause"`` or ``"drain"``."""
     own_thread: bool
-    """Run the node in a thread of its own under trio too. Under asyncio it always has one."""
+    """Run the node in a thread of its own under trio too. Under asyncio, the node always runs in
+    its own thread."""
     tune_gc: bool
     """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms."""
     observer: core.Observer | None

@@ -121,7 +121,7 @@ class NodeHandle(Handle[Node], target="node"):
 
     @writes
     async def pause(self) -> None:
-        """Give the node no new tasks; it keeps those it has."""
+        """Give the node no new tasks; it keeps its current tasks."""
         await self.update(availability=Availability.PAUSE)
 
     @writes

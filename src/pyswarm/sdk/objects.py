@@ -43,7 +43,7 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def id(self) -> str:
-        """The object's id. An object that is created again under the same name has a new one."""
+        """The object's id. An object that is created again under the same name gets a new id."""
         return self._resource.id
 
     @property
@@ -242,7 +242,7 @@ class Objects(ApiObject, Generic[S]):
         self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
     ) -> ObjectHandle[S]:
         """Create the object, or update the one of that name whatever its generation. Without
-        ``labels``, an existing object keeps its own."""
+        ``labels``, an existing object keeps its labels."""
 
         async def attempt() -> ObjectHandle[S]:
             resource = await self._requests._find(self.kind, checked_name(name))
@@ -292,7 +292,8 @@ class Objects(ApiObject, Generic[S]):
         ``after_gap``.
 
         ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
-        begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
+        begins to match is reported as a ``create``, and an object that no longer matches as a
+        ``remove``.
         """
         name = None if name is None else checked_name(name).lower()
         changes = _ChangeSource(self, name, _label_filters(label))

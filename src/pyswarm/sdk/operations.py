@@ -58,6 +58,9 @@ class ApiObject:
     ``class Services(ApiObject, target="services")`` gives a class its name on the control socket.
     The server recreates an object as ``cls(backend)``, or as ``cls(backend, state)`` if the class
     defines ``_state``.
+
+    Throughout the SDK, a parameter or attribute named ``member`` holds a backend. Earlier releases
+    had only one kind of backend, ``Member``.
     """
 
     _target: ClassVar[str]

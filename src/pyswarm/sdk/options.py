@@ -59,7 +59,8 @@ class TaskFilters(ListFilters, total=False):
     state: OneOf[TaskState | str]
     """The observed state, such as ``"running"`` or ``"failed"``."""
     desired_state: OneOf[TaskState | str]
-    """``"running"`` or ``"accepted"`` for tasks that should run, ``"shutdown"`` for the others."""
+    """``"running"`` or ``"accepted"`` for tasks that should run, ``"shutdown"`` for all other
+    tasks."""
 
 
 @exported_by("pyswarm")
@@ -93,7 +94,7 @@ class NodeChanges(TypedDict, total=False):
     name: str
     """A free-form name. Lists show the host name."""
     labels: Mapping[str, str]
-    """Replaces all labels. ``node.label`` changes single ones."""
+    """Replaces all labels. ``node.label`` changes single labels."""
     desired_role: Role | str
     """``"manager"`` or ``"worker"``."""
     membership: Membership | str

@@ -1,4 +1,5 @@
-"""A manager's view of the Raft log: its own progress, and that of its followers and disk."""
+"""A manager's view of the Raft log: its own progress, its followers' progress, and its disk's
+state."""
 
 from __future__ import annotations
 

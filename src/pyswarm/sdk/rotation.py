@@ -52,8 +52,8 @@ if TYPE_CHECKING:
 
 
 def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
-    """Return the versions to replace (the named one first, then the later ones) and the name of
-    their successor. Raises ``NotFound``.
+    """Return the versions to replace (the version called ``name``, followed by any later versions)
+    and the name of their successor. Raises ``NotFound``.
     """
     old = view.by_name(kind, name) or next(
         iter(core.versions(view, kind, core.version_of(name)[0], ())), None

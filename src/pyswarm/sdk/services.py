@@ -115,13 +115,13 @@ class ServiceHandle(Handle[Service], target="service"):
     async def update(
         self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
     ) -> None:
-        """Give the service a new spec, or change keywords of the one it has.
+        """Give the service a new spec, or change keywords of its current spec.
 
         ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
         it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
         ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
-        replaces what this handle last saw, and is refused (``OutOfSequence``) if somebody set
-        another one meanwhile: ``await service.refresh()`` and retry.
+        replaces what this handle last saw, and is refused (``OutOfSequence``) if another client has
+        set a spec meanwhile: ``await service.refresh()`` and retry.
         """
         if spec is not None:
             check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
@@ -220,9 +220,9 @@ class ServiceHandle(Handle[Service], target="service"):
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
-        ``monitored``, every task must also have run for the service's monitor period (5 s without
-        one), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded`` after
-        ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        ``monitored``, every task must also have run for the service's monitor period (5 s by
+        default), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded``
+        after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
         member = self._member
         member.check_manager()
@@ -245,7 +245,8 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @reads
     async def progress(self) -> core.Progress:
-        """Return the service's progress: slots wanted and done, and what the others wait for."""
+        """Return the service's progress: how many slots are wanted and done, and what the remaining
+        slots are waiting for."""
         watcher = core.ConvergenceWatcher(self.value, self._member.make_scheduler)
 
         def read_progress(store: Reader) -> core.Progress:

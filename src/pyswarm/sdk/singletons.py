@@ -1,8 +1,8 @@
-"""Singletons: a function that runs on one of the nodes that offer it, under a lock.
+"""Singletons: a function that runs in only one process at a time, under a lock.
 
-Every node that enters the block waits for the lock, and its holder calls the function. After an
-exception, the holder releases the lock and backs off, so that a fault of one node moves the
-function to another.
+Every process that enters the block waits for the lock, and the lock's holder calls the function.
+After an exception, the holder releases the lock and backs off, so that the function moves away from
+a faulty node.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ STANDBY_S = 1.0
 
 @exported_by("pyswarm")
 class Singleton(ApiObject):
-    """This process's part in a singleton, from :meth:`Cluster.singleton`."""
+    """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
@@ -60,25 +60,25 @@ class Singleton(ApiObject):
 
     @property
     def is_active(self) -> bool:
-        """Whether this process is the one that runs the function now."""
+        """Whether this process currently holds the lock and runs the function."""
         lease = self._lease
         return lease is not None and lease.is_held
 
     async def _serve(self) -> None:
         """Compete for the lock and run the function, until cancelled."""
-        retries, obstacle = 0, ""
+        retries, standby_reason = 0, ""
         while True:
             self._lease, began = None, 0.0
             try:
                 block = hold_lock(self._cluster, self.name, self._ttl, None, reports_errors=True)
                 async with block as self._lease:
-                    began, obstacle = trio.current_time(), ""
+                    began, standby_reason = trio.current_time(), ""
                     self._log("singleton.started", "info", token=self._lease.token)
                     await self._run(self._lease)
                     await trio.sleep_forever()  # the work is done, and no other node repeats it
             except Exception as error:
                 if self._lease is None:
-                    obstacle = await self._stand_by(error, obstacle)
+                    standby_reason = await self._stand_by(error, standby_reason)
                 elif not self._lease._is_lost:
                     retries = 0 if trio.current_time() - began >= BACKOFF_MAX_S else retries
                     await self._back_off(error, backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, retries))
@@ -90,16 +90,16 @@ class Singleton(ApiObject):
         self._log("singleton.failed", "error", error=text, retry_s=pause, exc=error)
         await trio.sleep(pause)
 
-    async def _stand_by(self, error: Exception, reported: str) -> str:
-        """Wait after the lock could not be requested; return the reason. Raises ``error`` if a
-        later attempt cannot succeed either."""
+    async def _stand_by(self, error: Exception, last_logged_reason: str) -> str:
+        """Log why the lock could not be requested, pause, and return that reason. Raises ``error``
+        if a later attempt cannot succeed either."""
         if isinstance(error, InvalidArgument | PermissionDenied) or not isinstance(
             error, SwarmError
         ):
             raise error
         if self._backend.has_stopped or self._cluster._closed.is_set():
             await trio.sleep_forever()  # the application gets this error from its own calls
-        if error.message != reported:
+        if error.message != last_logged_reason:
             level = "info" if isinstance(error, FailedPrecondition) else "warning"
             self._log("singleton.standby", level, reason=error.message)
         await trio.sleep(STANDBY_S)

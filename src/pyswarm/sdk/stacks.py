@@ -180,9 +180,9 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     @writes
     async def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
-        the deployment created are removed, those that it removed are recreated, and the others get
-        their previous specs. If a service was changed by other means since then, only that change
-        is undone. A second rollback undoes the first.
+        the deployment created are removed, services that it removed are recreated, and all other
+        services get their previous specs. If a service was changed by other means since then, only
+        that change is undone. A second rollback undoes the first.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
@@ -246,8 +246,9 @@ class _StackWatcher:
         return outcomes if len(outcomes) == len(by_service) else None
 
     def monitor_time_left(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
-        """Return the seconds until all tasks have run long enough. If a service has failed, one
-        second is enough for the others, so that their early failures are reported too."""
+        """Return the seconds until all tasks have run long enough. If a service has failed, the
+        other services are still watched for one second, so that their early failures are reported
+        too."""
         converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
         monitored = self._monitored and len(converged) == len(outcomes)
         period = None if monitored else MIN_UPTIME_S
@@ -366,12 +367,13 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
         Objects that are unchanged are left alone. A changed secret or config becomes a new version
         (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that
-        the files use, by default those of this process. ``prune`` removes the stack's objects that
-        are no longer in the files. ``with_registry_auth`` gives the services the credentials that
-        the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
-        to ask registries for the current digests: ``always``, for a ``changed`` image, or
-        ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
-        compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
+        the files use, by default this process's environment. ``prune`` removes the stack's objects
+        that are no longer in the files. ``with_registry_auth`` gives the services the credentials
+        that the docker CLI keeps for this user; without it, they keep their current credentials.
+        ``resolve_image`` says when to ask registries for the current digests: ``always``, for a
+        ``changed`` image, or ``never``. ``dialect="compose"`` reads env files, ``.env`` and
+        variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
+        from ``COMPOSE_PROFILES``.
 
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
         swarm does not have, and what creating and updating the parts would raise.

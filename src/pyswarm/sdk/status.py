@@ -28,8 +28,8 @@ class ManagerState(Serializable):
     is_leader: bool
     """Whether it is the leader."""
     reachability: str
-    """``reachable``, ``unreachable`` or ``unknown``. A follower does not know about the others, but
-    a manager without a leader reports which of them still answer it."""
+    """``reachable``, ``unreachable`` or ``unknown``. A follower does not know the reachability of
+    other managers. A manager without a leader reports which managers still answer it."""
     is_voter: bool = attrs.field(default=True, metadata=since(4))
     """False for a spare replica of ``Cluster.form``."""
 

@@ -100,12 +100,13 @@ async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
     token = core.JoinToken.parse(await join_token(member, wanted)).rotated()
     new_token = str(token)
 
-    def make(swarm: Swarm) -> UpdateSwarm:
+    def make_request(swarm: Swarm) -> UpdateSwarm:
         if wanted is Role.MANAGER:
             return UpdateSwarm(swarm.version, swarm.spec, rotate_manager_token=new_token)
         return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=new_token)
 
-    root = (await change_swarm(member, make)).root_ca  # Docker's managers generate their own token
+    # Docker's managers generate their own token.
+    root = (await change_swarm(member, make_request)).root_ca
     return root.manager_token if wanted is Role.MANAGER else root.worker_token
 
 
@@ -153,7 +154,7 @@ async def remove_plugin(member: StoreBackend, name: str) -> None:
 
     async def attempt() -> None:
         swarm = await member.read(lambda store: store.swarm)
-        # Validate the name here, because the request would treat an empty one as "remove nothing".
+        # Validate the name here, because the request would treat an empty name as "remove nothing".
         core.without_plugin(member.store, name)
         await member.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
 
@@ -225,7 +226,8 @@ async def replace_settings(
     changed spec, and what to rotate. A root certificate in the spec begins a root rotation, and so
     does a changed ``force_rotate`` counter. Returns the changed swarm object.
 
-    Raises ``OutOfSequence`` if ``version`` is not the current one, and ``InvalidArgument``.
+    Raises ``OutOfSequence`` if ``version`` is not the swarm's current version, and
+    ``InvalidArgument``.
     """
     current = await member.read(lambda store: store.swarm)
     if version != current.version:

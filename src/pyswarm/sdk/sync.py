@@ -175,7 +175,7 @@ class _IteratorSource:
 
 
 class Startable(SyncProxy, Generic[T]):
-    """An asynchronous context manager as a blocking one, such as ``cluster.web()``.
+    """A blocking wrapper for an asynchronous context manager, such as ``cluster.web()``.
 
     Enter it with ``with``, or call :meth:`start` and later :meth:`close`. Once it has started, it
     has the attributes of the object that the context manager yields.
@@ -249,8 +249,8 @@ class Startable(SyncProxy, Generic[T]):
 
 
 class Block(Startable[T]):
-    """An asynchronous context manager, such as a ``LocalSwarm``, as a blocking one that runs in a
-    thread of its own."""
+    """A blocking wrapper that runs an asynchronous context manager, such as a ``LocalSwarm``, in a
+    new thread."""
 
     def __init__(self, block: AbstractAsyncContextManager[Any]) -> None:
         super().__init__(None, block)

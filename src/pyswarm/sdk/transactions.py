@@ -122,7 +122,7 @@ class ServiceWrites(ApiObject):
         spec: ServiceSpec | None = None,
         **changes: Unpack[ServiceChanges],
     ) -> None:
-        """Give a service a new spec, or change keywords of the one that the handle has read."""
+        """Give a service a new spec, or change keywords of the spec that the handle has read."""
         if spec is not None and changes:
             raise InvalidArgument("give a spec, or keywords to change, not both")
         wanted = with_host_paths(changes) if spec is None else with_host_paths(spec)
@@ -234,7 +234,7 @@ class TransactionRequests(ApiObject, target="transactions"):
     async def _commit(self, changes: Sequence[Write]) -> None:
         check_not_worker(self._member, "transactions")
         # The swarm itself changes a service's version, for example as an update proceeds. That is
-        # no conflict, so the request is repeated for as long as the spec is the one that was read.
+        # no conflict, so the request is repeated for as long as the service's spec is unchanged.
         for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             expected: list[tuple[str, str, int]] = []
             steps = [await self._step(write, expected) for write in changes]

@@ -1,7 +1,8 @@
 """The progress of an update, for display: slots, and the last monitor period.
 
-The steps are those that ``docker service update`` shows: overall progress, the state of each slot,
-``verify: …`` once all tasks run, and the outcome. Each step is a value; the caller draws it.
+The steps have the same information as the output of ``docker service update``: overall progress,
+the state of each slot, ``verify: …`` once all tasks run, and the outcome. Each step is a value; the
+caller draws it.
 """
 
 from __future__ import annotations

@@ -31,13 +31,13 @@ from pyswarm.web.feed import DashboardSource
 from pyswarm.web.overview import is_current
 
 EVENTS_MAX = 100
-TASKS_MAX = 50  # tasks of a service that are listed; those with a problem come first
+TASKS_MAX = 50  # the most tasks that are listed for a service; tasks with a problem come first
 
 
 async def task_details(
     cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
-    """Describe a task: why it is on its node, the earlier ones in its slot, and its events.
+    """Describe a task: why it is on its node, the earlier tasks in its slot, and its events.
 
     With ``stale``, the swarm has no leader, so the answer has no explanation.
     """

@@ -258,13 +258,13 @@ class Feed:
     async def _summarize_loop(self) -> None:
         while True:
             began = time.thread_time()
-            # Without a leader, failures are not recorded, so old ones must not expire.
+            # Without a leader, failures are not recorded, so old failures must not expire.
             self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
             await trio.sleep(max(FLUSH_INTERVAL_S, SLEEP_FACTOR * (time.thread_time() - began)))
 
     async def _explain_loop(self, cluster: DashboardSource) -> None:
-        """Keep the reasons of pending tasks up to date, starting with the one that was refreshed
-        least recently."""
+        """Keep the reasons of pending tasks up to date, starting with the task whose reason is
+        oldest."""
         due: dict[str, float] = {}
         while True:
             pending, began = self._overview.pending_tasks(), trio.current_time()

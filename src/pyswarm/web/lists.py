@@ -16,7 +16,7 @@ from pyswarm.node.objects import object_name
 from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.web.feed import DashboardSource
 
-ROWS_MAX = 500  # more rows would slow the browser down; a search finds the others
+ROWS_MAX = 500  # more rows would slow the browser down; a search finds the rest
 USERS_MAX = 10  # the most services that a row lists as users of its object
 
 Row = list[str | float]

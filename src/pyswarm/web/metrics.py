@@ -1,7 +1,7 @@
 """A node's status as Prometheus metrics.
 
 Where Docker's engine has a metric of swarm mode, the name, the type and the labels are the same, so
-existing dashboards work. The others begin with ``pyswarm_``.
+existing dashboards work. All other metrics begin with ``pyswarm_``.
 """
 
 from __future__ import annotations

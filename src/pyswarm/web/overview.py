@@ -48,8 +48,8 @@ class Overview:
         self.take()
 
     def put(self, obj: Node | Service | Task) -> None:
-        """Record the current version of an object. A version that is not newer than the known one
-        is ignored."""
+        """Record the current version of an object. A version that is not newer than the recorded
+        version is ignored."""
         if obj.version <= self._versions.get(obj.id, -1):
             return
         if isinstance(obj, Task) and obj.spec.attachment is not None:
@@ -129,7 +129,7 @@ class Overview:
         return {kind: list(rows.values()) for kind, rows in self._rows.items()}
 
     def take(self) -> dict[str, Any]:
-        """Return the rows that changed since the last call, and the ids of removed ones."""
+        """Return the rows that changed since the last call, and the ids of removed rows."""
         changes: dict[str, Any] = {}
         for kind, changed in self._changed.items():
             if rows := [row for row in changed.values() if row is not None]:

@@ -45,7 +45,7 @@ from pyswarm.web.lists import table
 
 DEFAULT_PORT = 8090
 CONNECTIONS_MAX = 256
-QUERIES_MAX = 2  # explanations and plans that are computed at a time; others wait
+QUERIES_MAX = 2  # the most explanations and plans that are computed at once
 LOG_LINES = 200  # lines of a log that are shown at first
 LOG_LINES_MIN = 10  # the fewest lines of each task in a service's combined log
 TOKEN_BYTES = 24
@@ -285,7 +285,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
 
 
 def _public_host(host_port: HostPort) -> str:
-    """Return the address or name by which others find a dashboard that is served at
+    """Return the address or name by which browsers reach a dashboard that is served at
     ``host_port``."""
     try:
         return advertise_address(None, host_port).host

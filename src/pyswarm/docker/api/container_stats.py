@@ -1,8 +1,8 @@
 """The resource usage of a container, in the form that ``docker stats`` reads.
 
-For percentages the client needs two samples: it divides the container's usage between them by the
-host's. Values that pyswarm does not measure (traffic, disks, caches) are missing or null, as in
-Docker on kernels that do not report them.
+For percentages the client needs two samples: it divides the container's CPU usage between them by
+the host's CPU usage. Values that pyswarm does not measure (traffic, disks, caches) are missing or
+null, as in Docker on kernels that do not report them.
 """
 
 from __future__ import annotations

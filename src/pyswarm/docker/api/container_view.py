@@ -34,7 +34,7 @@ def state_of(container: Container) -> str:
 
 
 def labels_of(container: Container) -> dict[str, str]:
-    """Return the container's labels, and those by which Docker identifies its task."""
+    """Return the container's labels, and the labels by which Docker identifies its task."""
     task, spec = container.task, container.task.spec.container or NO_CONTAINER
     swarm_labels = {
         "node.id": container.node_id,

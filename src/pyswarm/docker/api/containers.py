@@ -98,11 +98,11 @@ def check_running(container: Container, request: HttpRequest) -> None:
 def _network_names() -> Generator[Any, Any, Names]:
     """Return the names of networks by id; on a worker, only of its own networks."""
 
-    def question(reader: Reader, live: LiveState) -> dict[str, str]:
+    def query(reader: Reader, live: LiveState) -> dict[str, str]:
         return {network.id: network.spec.name for network in reader.networks()}
 
     try:
-        names: Names = yield Read(question, stale=True)
+        names: Names = yield Read(query, stale=True)
     except SwarmError:
         local_state: AttachedNetworks = yield LocalOperation("networks")
         return {network.id: network.spec.name for network in local_state.networks}
@@ -347,7 +347,8 @@ def stop(request: HttpRequest, reference: str) -> Conversation:
 
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
-    """Remove a container with its log; one that runs needs ``force``, and its task fails."""
+    """Remove a container with its log; a running container needs ``force``, and its task then
+    fails."""
     container = yield from find_container(reference)
     if state_of(container) == "running" and not is_true(request.param("force")):
         raise Refused(

@@ -53,8 +53,8 @@ _STATUS_BY_CLASS: dict[type[SwarmError], int] = {
     NotLocked: 409,
     InvalidDataPathPort: 500,
 }
-"""The error classes whose status differs from that of their code. They never come from a
-manager."""
+"""The error classes whose status differs from the status for their code in ``_CODES``. They never
+come from a manager."""
 
 _STATUS_BY_CLASS_NAME = {"FingerprintMismatch": 500, "InvalidJoinToken": 500, "InvalidPool": 500}
 """The same for classes in packages that the API does not import."""

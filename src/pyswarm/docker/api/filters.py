@@ -22,8 +22,8 @@ Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 def filters_of(
     request: HttpRequest, accepted: Collection[str] | None, *, malformed: int = 500
 ) -> Filters:
-    """Parse the filters of a request. Raises ``Refused`` (400) for one that is not in ``accepted``;
-    None accepts all.
+    """Parse the filters of a request. Raises ``Refused`` (400) for a filter that is not in
+    ``accepted``. If ``accepted`` is None, any filter is allowed.
 
     ``malformed`` is the status that API 1.41 has for a malformed parameter: 500 except for
     services.

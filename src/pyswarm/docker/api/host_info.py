@@ -43,7 +43,7 @@ class HostInfo:
 
 @attrs.frozen
 class ImageDescriptor:
-    """An image in a registry; ``size`` is that of its manifest in bytes."""
+    """An image in a registry; ``size`` is the size of its manifest in bytes."""
 
     media_type: str
     digest: str

@@ -1,7 +1,8 @@
 """``/images``: the images that this node's executor can run. Nothing is downloaded or deleted.
 
 An image is only a name, from which its id is derived. Pulling a known image succeeds, because
-clients pull before they use it. For an unknown one the answer is that of a registry without it.
+clients pull before they use it. Pulling an unknown image fails with the error of a registry that
+lacks the image.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The state of this node: its tasks as containers, their logs and usage, and its networks.
 
 The runtime creates these values for the handlers of containers, images and volumes. Clients know a
-task as a container with an id of 64 hexadecimal digits. If the executor has containers, it is their
-id; otherwise it is derived from the task's.
+task as a container with an id of 64 hexadecimal digits. If the executor runs containers, this is
+the real container id; otherwise it is derived from the task's id.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def container_id(task_id: str, known: str = "") -> str:
 class Container:
     """A task on this node, in its current state. Times are seconds since the epoch, 0 if unknown.
 
-    The placeholders of the task are expanded, and its status is the one on this node.
+    The placeholders of the task are expanded, and its status is this node's local status.
     """
 
     task: Task

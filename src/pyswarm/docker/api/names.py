@@ -2,7 +2,7 @@
 
 Docker chooses such names at random. Here they are derived from the state of the swarm, so that the
 same request to the same swarm gets the same answer. If another request takes the name first, the
-next attempt has another one.
+next attempt generates a different name.
 """
 
 from __future__ import annotations

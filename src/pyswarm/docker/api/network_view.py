@@ -53,7 +53,8 @@ def show_network_on_worker(
 
 
 def show_attached_network_row(network: Network, version: ApiVersion) -> dict[str, Any]:
-    """Return a network in the list of those that this node is on; lists do not include tasks."""
+    """Return a row in the list of the networks that this node is attached to. Rows do not include
+    tasks."""
     labels = dict(network.spec.labels)
     return {**show_network(network, version), "Containers": {}, "Labels": labels}
 

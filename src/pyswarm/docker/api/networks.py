@@ -1,9 +1,9 @@
 """``/networks``: list, inspect, create, remove, prune, connect and disconnect.
 
-The swarm's networks are in the store. A worker, or a manager without a leader, shows those that it
-is attached to. The list also has the node-local networks of every engine, because clients expect
-them; here they are only names, as this node runs no containers of its own. List and inspection work
-in every state of the node.
+The swarm's networks are in the store. A worker, or a manager without a leader, shows only the
+networks that it is attached to. The list also has the node-local networks of every engine, because
+clients expect them; here they are only names, as this node runs no containers of its own. List and
+inspection work in every state of the node.
 """
 
 from __future__ import annotations
@@ -112,16 +112,16 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     if chosen.scope != SCOPE:
         return Response(200, chosen.json + b"\n")
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         network = reader.network(chosen.id)
         if network is None:
             raise Refused(404, f"network {reference} not found")
         return fragment(show_network_on_manager(network, reader, live, request.version, verbose))
 
     try:
-        document: bytes = yield Read(question)
+        document: bytes = yield Read(query)
     except Unavailable:
-        document = yield Read(question, stale=True)
+        document = yield Read(query, stale=True)
     except HostRefusal:
         document = yield from _inspect_on_worker(chosen.id, request.version)
     return Response(200, document + b"\n")
@@ -165,7 +165,7 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
     """Return all networks of the swarm, or only those that this node is attached to."""
     show = show_attached_network_row if only_attached else show_network
 
-    def question(reader: Reader, live: LiveState) -> list[ListedNetwork]:
+    def query(reader: Reader, live: LiveState) -> list[ListedNetwork]:
         node = reader.node(live.node_id)
         return [
             _listed_swarm_network(
@@ -178,7 +178,7 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
             and (not only_attached or is_attached(network, node))
         ]
 
-    return question
+    return query
 
 
 def _listed_swarm_network(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:

@@ -37,13 +37,13 @@ def render_node(node: Node, live: LiveState) -> bytes:
 def list_nodes(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         _check_enum_filter(filters, "role", Role)
         _check_enum_filter(filters, "membership", Membership)
         chosen = [node for node in sorted_by_id(reader.nodes()) if _matches_filters(node, filters)]
         return array(render_node(node, live) for node in chosen)
 
-    return Response(200, (yield Read(question)))
+    return Response(200, (yield Read(query)))
 
 
 def _check_enum_filter(filters: Filters, name: str, enum: type[Role] | type[Membership]) -> None:
@@ -83,18 +83,18 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     body = GoStruct(decode(request, NODE_SPEC))
     version = version_of(request, "node")
 
-    def question(reader: Reader, live: LiveState) -> UpdateNode:
+    def query(reader: Reader, live: LiveState) -> UpdateNode:
         spec = node_spec_of(body, Membership.ACCEPTED)  # Docker reports invalid values first
         node: Node = find(reader, live, "node", reference)
         spec = attrs.evolve(spec, membership=node.spec.membership)
         return UpdateNode(node.id, version, spec)
 
-    yield Submit((yield Read(question)))
+    yield Submit((yield Read(query)))
     return EMPTY_OK
 
 
 def remove(request: HttpRequest, reference: str) -> Conversation:
-    """Remove a node; one that is not down needs ``force``."""
+    """Remove a node; a node that is not down needs ``force``."""
     node: Node = yield Read(lookup_query("node", reference))
     yield Submit(RemoveNode(node.id, is_true(request.param("force"))))
     return EMPTY_OK

@@ -228,7 +228,8 @@ class RunExec:
 
     exec_id: str
     size: tuple[int, int] = (0, 0)
-    """Rows and columns of its terminal, in place of those it was created with."""
+    """Rows and columns of its terminal, which replace the size that the command was created
+    with."""
 
 
 @frozen

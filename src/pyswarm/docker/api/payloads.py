@@ -91,11 +91,11 @@ def _check_driver(driver: Driver) -> Generator[Any, Any, None]:
 def list_secrets(request: HttpRequest) -> Conversation:
     filters = filters_of(request, SECRET_FILTERS)
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         chosen = _select_matching(reader, "secret", filters)
         return array(live.rendered.of(secret, show_secret) for secret in chosen)
 
-    return Response(200, (yield Read(question)))
+    return Response(200, (yield Read(query)))
 
 
 def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
@@ -227,7 +227,7 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
 
 
 def _has_same_payload(payload: Sealed | None, current: Sealed | None) -> bool:
-    """Whether the body has no payload, or the current one."""
+    """Whether the request has no payload, or a payload that equals ``current``."""
     return payload is None or (current is not None and payload.digest == current.digest)
 
 

@@ -179,7 +179,7 @@ def list_services(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS, malformed=400)
     with_status = parse_flag(request, "status")
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         chosen = [
             service
             for service in sorted_by_id(reader.services())
@@ -189,7 +189,7 @@ def list_services(request: HttpRequest) -> Conversation:
             return array(live.rendered.of(service, show_service) for service in chosen)
         return array(_with_status(service, reader, live) for service in chosen)
 
-    return Response(200, (yield Read(question)))
+    return Response(200, (yield Read(query)))
 
 
 def _matches_filters(service: Service, filters: Filters) -> bool:
@@ -215,10 +215,10 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one service; with ``insertDefaults=true`` also the defaults of its spec."""
     show = show_service_with_defaults if parse_flag(request, "insertDefaults") else show_service
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         return live.rendered.of(find(reader, live, "service", reference), show)
 
-    return Response(200, (yield Read(question)) + b"\n")
+    return Response(200, (yield Read(query)) + b"\n")
 
 
 # -- update and remove
@@ -229,17 +229,17 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     body = GoStruct(decode(request, SERVICE_SPEC))
     version = version_of(request, "service")
 
-    def question(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
+    def query(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
         spec = _convert_spec(body, _network_targets(body), reader, live)
         return spec, find(reader, live, "service", reference)
 
-    spec, current = yield Read(question)
+    spec, current = yield Read(query)
     spec, warnings = yield from _with_credentials(request, spec, current)
     if _is_rollback(request):
         yield Submit(UpdateService(current.id, version, rollback=True))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
-    if not spec.name:  # the engine would generate one, which the managers refuse
+    if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     yield Submit(UpdateService(current.id, version, spec))
     return json_response({"Warnings": list(warnings) or None})

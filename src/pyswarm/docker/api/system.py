@@ -135,7 +135,7 @@ def _cluster_info(store: Reader, live: LiveState) -> Mapping[str, Any]:
 
 
 def _fields_before_swarm(host_info: HostInfo) -> dict[str, Any]:
-    """Return the part of ``info`` before that of the swarm, in Docker's order."""
+    """Return the fields of ``info`` that precede ``Swarm``, in Docker's order."""
     return {
         "ID": host_info.engine_id,
         "Containers": host_info.running + host_info.stopped,

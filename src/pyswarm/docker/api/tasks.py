@@ -45,7 +45,7 @@ def list_tasks(request: HttpRequest) -> Conversation:
     """List the tasks, ended ones included."""
     filters = filters_of(request, FILTERS)
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         _check_states(filters)
         services = _resolve_ids(reader, live, filters, "service")
         nodes = _resolve_ids(reader, live, filters, "node")
@@ -60,7 +60,7 @@ def list_tasks(request: HttpRequest) -> Conversation:
         ]
         return array(render_task(task, reader, live) for task in chosen)
 
-    return Response(200, (yield Read(question)))
+    return Response(200, (yield Read(query)))
 
 
 def _check_states(filters: Filters) -> None:
@@ -122,10 +122,10 @@ def _up_to_date_check(reader: Reader, live: LiveState) -> Callable[[Task], bool]
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
 
-    def question(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> bytes:
         return render_task(find(reader, live, "task", reference), reader, live)
 
-    return Response(200, (yield Read(question)) + b"\n")
+    return Response(200, (yield Read(query)) + b"\n")
 
 
 ROUTES: tuple[Route, ...] = (

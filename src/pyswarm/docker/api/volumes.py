@@ -100,7 +100,7 @@ def create(request: HttpRequest) -> Conversation:
 
 
 def remove(request: HttpRequest, name: str) -> Conversation:
-    """Delete an unused volume; with ``force``, a missing one is no error."""
+    """Delete an unused volume; with ``force``, a missing volume is not an error."""
     if is_true(request.param("force")):
         all_volumes = yield from volumes()
         if not any(volume.name == name for volume in all_volumes):

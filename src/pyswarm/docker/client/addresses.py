@@ -1,4 +1,5 @@
-"""Finds an engine's address: the given one, or the one that the docker CLI would use.
+"""Finds an engine's address: either the given address, or the address that the docker CLI would
+use.
 
 ``DOCKER_HOST`` comes first, then the docker context (``DOCKER_CONTEXT`` or the one in use), then
 the default sockets of Docker and Podman. Sockets that this user may open are preferred, and the
@@ -152,7 +153,7 @@ class EngineAddress:
 
 
 class _TlsStream(trio.abc.HalfCloseableStream):
-    """A TLS stream. trio cannot half-close one, so :meth:`send_eof` ends both directions."""
+    """A TLS stream. trio cannot half-close TLS, so :meth:`send_eof` ends both directions."""
 
     def __init__(self, stream: trio.SSLStream[trio.SocketStream]) -> None:
         self._stream = stream

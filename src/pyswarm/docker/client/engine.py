@@ -64,7 +64,8 @@ TLS_HINT = (
 )
 
 IDLE_CONNECTION_S = 10.0
-"""How long an idle connection is kept. An older one may have broken, which would fail a request."""
+"""How long an idle connection is kept. A connection that was idle for longer may have broken, which
+would fail a request."""
 
 Version = tuple[int, ...]
 
@@ -156,7 +157,7 @@ class EngineClient:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = ANSWER_TIMEOUT_S,
     ) -> Any:
-        """Send a request and return the answer as a value, ``None`` for an empty one.
+        """Send a request and return the answer as a value, or ``None`` if its body is empty.
 
         Raises :class:`EngineRefusal` (:class:`NoSuchObject` for 404), and ``Unavailable`` if no
         answer comes in time.
@@ -326,7 +327,7 @@ def _parse_version(version: str) -> tuple[int, ...]:
 
 
 def items(value: Any) -> Sequence[Any]:
-    """Return a list from an engine's answer, which has ``null`` or nothing for an empty one."""
+    """Return a list from an engine's answer, which has ``null`` or no field for an empty list."""
     return value if isinstance(value, list) else ()
 
 

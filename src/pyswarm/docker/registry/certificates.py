@@ -18,7 +18,8 @@ def registry_context(host: str) -> ssl.SSLContext | None:
     Raises ``FailedPrecondition`` for a file that cannot be used.
     """
     config = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
-    directories = (SYSTEM_DIRECTORY / host, config / "docker/certs.d" / host)  # rootless Docker's
+    # The second directory is for rootless Docker.
+    directories = (SYSTEM_DIRECTORY / host, config / "docker/certs.d" / host)
     files = [file for directory in directories for file in _certificates_in(directory)]
     if not files:
         return None

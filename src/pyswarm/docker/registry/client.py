@@ -1,9 +1,9 @@
 """Asks a registry for the current digest of a tag, by Registry v2 with its token authentication.
 
-The client fetches the manifest, computes its digest and compares it with the registry's. A registry
-that requires authentication answers 401 and names a token server, or asks for a name and password
-itself; the credentials go only to these two. A host to which the registry redirects is asked
-anonymously. A login is an empty request with the credentials.
+The client fetches the manifest, computes its digest and compares it with the digest that the
+registry reports. A registry that requires authentication answers 401 and names a token server, or
+asks for a name and password itself; the credentials go only to these two. A host to which the
+registry redirects is asked anonymously. A login is an empty request with the credentials.
 
 Docker Hub counts each GET of a manifest against its hourly pull limit, but not a HEAD
 (docs.docker.com/docker-hub/usage/pulls). So the manifest of a known tag is fetched again only if
@@ -267,7 +267,8 @@ class _RegistryRequest:
         offline: bool = False,
     ) -> None:
         self.identity_token = credentials.identity_token
-        """The token that replaces the credentials from now on; ``offline`` requests one."""
+        """The token that replaces the credentials from now on; with ``offline``, the registry is
+        asked for such a token."""
         self._credentials = credentials
         self._tls = tls
         self._is_insecure = is_insecure

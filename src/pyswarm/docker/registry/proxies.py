@@ -16,7 +16,7 @@ from pyswarm.errors import FailedPrecondition
 
 
 def port_of(url: SplitResult) -> int:
-    """Return the port of a URL, or that of its scheme. Raises ``ValueError``."""
+    """Return the port of a URL, or the default port of its scheme. Raises ``ValueError``."""
     return url.port or (443 if url.scheme == "https" else 80)
 
 
@@ -51,7 +51,7 @@ def _variable(env: Mapping[str, str], name: str) -> str:
 
 def _matches(entry: str, url: SplitResult) -> bool:
     """Return whether an entry of ``NO_PROXY`` covers a URL. A name includes its subdomains, and a
-    leading dot means only those."""
+    name with a leading dot matches only its subdomains."""
     host = url.hostname or ""
     with suppress(ValueError):
         return ip_address(host) in ip_network(entry, strict=False)

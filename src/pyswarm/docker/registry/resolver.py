@@ -66,8 +66,8 @@ async def pin(
 ) -> tuple[ServiceSpec, str]:
     """Return ``spec`` with its image at the current digest, and a warning if that failed.
 
-    An image with a digest stays as it is, and so does an invalid one, which the turn refuses. The
-    platforms of a multi-platform image become those of the placement, unless it names some.
+    An image with a digest stays as it is, and so does an invalid image reference, which the leader
+    refuses later. If the spec's placement names no platforms, it gets the platforms of the image.
     """
     container = spec.task.container
     if resolver is None or container is None:

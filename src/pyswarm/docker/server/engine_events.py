@@ -14,17 +14,17 @@ from pyswarm.errors import Unavailable
 
 RETRY_S = 0.5
 
-# Events remembered to skip repeated ones: more than engines send in a second.
+# The number of events that are remembered to detect duplicates: more than engines send in a second.
 SEEN_EVENTS_MAX = 1000
 
 
 async def engine_events(
     client: EngineClient, query: Mapping[str, str]
 ) -> AsyncGenerator[Mapping[str, Any], None]:
-    """Yield the events for ``query``, which is that of ``GET /events``, until its ``until``.
+    """Yield the events for the query parameters of ``GET /events``, up to the time ``until``.
 
-    The stream outlasts a restart of the engine. After a break it asks for the events since the last
-    one, and skips those that it has already yielded, recognised by their content.
+    The stream outlasts a restart of the engine. After a reconnection it asks for the events since
+    the time of the last event, and skips duplicates, which it recognises by their content.
     """
     parameters, began = dict(query), 0 if "since" in query else time.time_ns()
     resumed_at, last = 0, began

@@ -23,8 +23,8 @@ from pyswarm.executors.process.execution import CANNOT_RUN
 from pyswarm.model.engine import Command
 
 ID_BYTES = 32
-# The most commands that are remembered. A running one is never forgotten, so this also limits how
-# many can run.
+# The most commands that are remembered. A running command is never forgotten, so this also limits
+# how many can run.
 EXECS_MAX = 256
 # Clients ask for the exit code at once; Docker forgets within a few minutes, too.
 RETENTION_S = 600.0

@@ -21,7 +21,7 @@ from pyswarm.sdk import Member
 from pyswarm.store import Commit, Store, Watch
 
 NO_SWARM_PAUSE_S = 1.0
-"""How soon a stream that was opened outside a swarm notices that there is one."""
+"""How soon a stream that was opened outside a swarm notices that the node is now in a swarm."""
 
 
 class CommitFeed:

@@ -1,7 +1,7 @@
 """The Engine API's answers about this node alone: its tasks, images, volumes and logs.
 
 They work on any node, and outside a swarm if there is an executor. An answer leaves out what the
-executor does not support: a custom one may have no images or volumes.
+executor does not support: a custom executor may have no images or volumes.
 """
 
 from __future__ import annotations

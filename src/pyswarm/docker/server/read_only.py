@@ -2,7 +2,7 @@
 
 A request is served only if its path is in :data:`ALLOWED`, so routes that pyswarm or the engine
 gain later stay closed. Nothing but the method and the target is passed on, and a connection is
-never joined to the engine's, so a client cannot send a second request that bypasses the list.
+never proxied to the engine, so a client cannot send a second request that bypasses the list.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Serves a container engine and its swarm mode on one socket.
 
 Requests about swarm mode are answered here. A few requests are about both (``info``, ``events`` and
-those of :mod:`.combined.routes`), and get one merged answer. All others are for the engine: its
-connection is joined to the client's, byte by byte, so that whatever the two agree on works, now and
-in later versions: ``build``, ``exec -it``, ``logs -f``, ``load``.
+the routes of :mod:`.combined.routes`), and get one merged answer. All other requests are for the
+engine. For these, the client's connection is *joined* to a connection to the engine: bytes are
+copied in both directions, so that whatever the two agree on works, now and in later versions:
+``build``, ``exec -it``, ``logs -f``, ``load``.
 
 A joined connection ends with its answer, since the next request may not be for the engine.
 """
@@ -65,7 +66,7 @@ class EngineRelay:
         self.translator: VersionTranslator = VersionTranslator(client)
 
     def is_theirs(self, target: str) -> bool:
-        """Return whether a request's connection is joined to the engine's."""
+        """Return whether a request's connection is joined to the engine."""
         return self._is_for_engine(target) and not is_combined(subject(target))
 
     def _is_for_engine(self, target: str) -> bool:
@@ -129,7 +130,7 @@ class EngineRelay:
     async def respond(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
-        """Answer a request whose connection is not joined to the engine's."""
+        """Answer a request whose connection is not joined to the engine."""
 
         async def swarm(method: str, target: str, body: bytes) -> Response:
             answer = await self._respond(method, target, headers, body)

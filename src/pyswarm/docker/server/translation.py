@@ -2,7 +2,7 @@
 
 The daemon offers its own range of versions, because clients choose one version for the swarm and
 for the engine alike. A request outside the engine's range is sent in the engine's nearest version.
-Most routes only gain optional fields over time. This module handles those whose meaning has
+Most routes only gain optional fields over time. This module handles the routes whose meaning has
 changed, and refuses options that an older engine would silently ignore.
 """
 
@@ -29,7 +29,8 @@ from pyswarm.errors import SwarmError
 
 VERSIONS_CACHED_S = 60.0  # the engine may be upgraded while the daemon runs
 
-_VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")  # not that of Podman's own API, such as /v4.3.1
+# This does not match the versions of Podman's native API, such as /v4.3.1.
+_VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")
 
 SEVERAL_NETWORKS_SINCE: ApiVersion = (1, 44)
 
@@ -117,7 +118,8 @@ class VersionTranslator:
         return json_response(await self._create(path, dict(fields(config))), 201)
 
     async def _create(self, path: str, config: dict[str, Any]) -> Any:
-        """Create a container. Older engines take one network, so the others are connected next."""
+        """Create a container. Older engines accept only one network at creation, so further
+        networks are connected afterwards."""
         for name, since in FIELDS_SINCE.items():
             if self._newest < since and _is_set(config, name.split(".")):
                 raise self._too_old_error(name, since)

@@ -3,7 +3,7 @@
 Every API object has a :class:`Backend`, which plays one of two roles:
 
 - A :class:`StoreBackend` has the swarm's state, or a mirror of it, so the body of a method runs in
-  this process. A :class:`NodeBackend` is one that also has a running node.
+  this process. A :class:`NodeBackend` is a ``StoreBackend`` that also has a running node.
 - A :class:`ForwardingBackend` sends each call whole to another process, where the body runs.
 
 A call crosses into the backend's loop once, in :mod:`pyswarm.sdk.operations`. The async methods of
@@ -116,7 +116,8 @@ class Backend(Protocol):
 
     @property
     def peer_format(self) -> int:
-        """The format of the process that runs the methods, which may be an earlier release."""
+        """The data format version (``FORMAT``) of the process that runs the methods. It is lower
+        than this process's version if that process runs an earlier release."""
         return core.FORMAT
 
     def cluster_time(self) -> float:
@@ -136,7 +137,8 @@ class Backend(Protocol):
 
     @cached_property
     def unregistered_finalizers(self) -> set[str]:
-        """The kinds whose controller started here before a leader could record its finalizer."""
+        """The kinds of objects whose finalizers still have to be registered with the leader,
+        because their controllers were started in this process while the swarm had no leader."""
         return set()
 
     @cached_property
@@ -145,8 +147,9 @@ class Backend(Protocol):
         return set()
 
     def clean_up_later(self, function: Callable[[], Awaitable[object]]) -> None:
-        """Run ``function`` in the background. Later calls and the end of the cluster's block wait
-        for it, so the caller never sees what it removes. It must take a limited time."""
+        """Run ``function`` in the background. Later API calls and the end of the cluster's block
+        wait for it to finish, so the application never sees the objects that ``function`` is about
+        to remove. ``function`` must end within a limited time."""
         ended = trio.Event()
 
         def on_done() -> None:
@@ -185,8 +188,8 @@ class ForwardingBackend(Backend, Protocol):
 class StoreBackend(Backend, Protocol):
     """A backend against whose store the methods run.
 
-    A method that reads passes a *question*, a function of the store. The question runs between two
-    commits, so it sees one version of the whole store.
+    A method that reads passes a query, ``question``: a function that takes the store and returns a
+    result. It runs between two commits, so it sees one version of the whole store.
     """
 
     nursery: trio.Nursery
@@ -199,7 +202,7 @@ class StoreBackend(Backend, Protocol):
 
     @property
     def store(self) -> Store:
-        """The store as it is now, which may be behind the leader's."""
+        """The store as it is now, which may lag behind the leader's store."""
 
     @property
     def epoch(self) -> int:
@@ -207,7 +210,7 @@ class StoreBackend(Backend, Protocol):
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the store may be far behind the leader's, as it is after a restart."""
+        """Whether the store may lag far behind the leader's store, as it is after a restart."""
 
     def now(self) -> float:
         """Return the seconds since the Unix epoch, by the node's clock."""
@@ -271,9 +274,11 @@ class StoreBackend(Backend, Protocol):
         timeout: float | None = None,
         late: Callable[[], SwarmError] | None = None,
     ) -> T:
-        """Call ``look`` after each commit until it returns a result.
+        """Call the query ``look`` with the store after each commit, and return its first result
+        that is not None.
 
-        Raises ``late()`` after ``timeout`` seconds; the default is ``DeadlineExceeded``.
+        After ``timeout`` seconds, the error that the function ``late`` returns is raised, by
+        default ``DeadlineExceeded``.
         """
 
     # -- writing
@@ -364,8 +369,8 @@ class NodeBackend(StoreBackend, Protocol):
 
 @runtime_checkable
 class ComparesSecrets(Protocol):
-    """A backend whose swarm does not show secrets, but compares them if this connection may
-    write."""
+    """A backend that cannot read the payloads of secrets, but can ask its swarm to compare a secret
+    with a given payload. The comparison is a write, so it needs a writable connection."""
 
     async def compare(self, secret: Secret, payload: bytes, /) -> bool:
         """Return whether the secret has this payload, and remember that for ``has_payload``."""

@@ -29,7 +29,7 @@ from pyswarm.sdk.streams import Stream
 
 
 class RemoteBackend(ForwardingBackend):
-    """Forwards calls over a connection. Without ``write``, it refuses those that change things."""
+    """Forwards calls over a connection. Without ``write``, it refuses calls that write."""
 
     unsupported: ClassVar[Unsupported] = REMOTE
     ends_streams: ClassVar[bool] = False

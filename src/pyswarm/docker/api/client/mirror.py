@@ -1,9 +1,9 @@
 """A store that mirrors a Docker swarm, as its engine describes it.
 
-Each answer replaces the part that was queried: its objects are written, and those that it no longer
-has are removed. The actual changes are one commit, so watches and events work as on a pyswarm
-swarm. The JSON is kept beside each object: a change is merged into it, and so keeps the fields that
-are not known here.
+Each answer replaces the part that was queried: its objects are written, and objects that are
+missing from it are removed. The actual changes are one commit, so watches and events work as on a
+pyswarm swarm. The JSON is kept beside each object: a change is merged into it, and so keeps the
+fields that are not known here.
 """
 
 from __future__ import annotations

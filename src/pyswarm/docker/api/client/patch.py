@@ -1,8 +1,8 @@
 """Merges a change into an engine's JSON, so that fields that are not known here survive.
 
 Docker replaces a whole spec with each update. A client that writes back only the fields it knows
-deletes those of newer engines and other clients. So only the difference between the old and the new
-spec is applied, to the JSON of the old one.
+deletes the fields that newer engines and other clients have set. So only the difference between the
+old and the new spec is applied, to the engine's JSON of the old spec.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ def error_from_response(status: int, text: str) -> errors.SwarmError:
             details = {LEADERLESS: True} if error_class is errors.Unavailable else {}
             return error_class(description, hint=hint, details=details)
     error_class = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
-    if error_class is errors.DeadlineExceeded:  # the managers' own limit, not the caller's
+    if error_class is errors.DeadlineExceeded:  # the managers' timeout has passed, not the caller's
         details = {LEADERLESS: True}
         return errors.Unavailable(
             f"the managers did not answer in time: {description}",

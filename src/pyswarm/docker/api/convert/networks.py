@@ -126,7 +126,7 @@ def network_resource(version: ApiVersion, **raw: Any) -> dict[str, Any]:
 
 
 def _options(network: Network) -> dict[str, str]:
-    """Return the requested driver options, and those that the driver chose (VXLAN ids)."""
+    """Return the requested driver options, and the options that the driver chose (VXLAN ids)."""
     return sorted_map({**network.spec.driver_options, **network.driver_state})
 
 

@@ -241,8 +241,8 @@ def swarm_of(data: Json) -> Swarm:
 
 
 def service_of(data: Json, before: Service | None = None) -> Service:
-    """Convert a service. ``before`` is the service as it was last read: an equal spec keeps its
-    version, and after a rollback the spec has the version of the one that was restored."""
+    """Convert a service. ``before`` is the service as it was last read: an unchanged spec keeps its
+    version, and a spec that a rollback restored gets its former version back."""
     spec = service_spec_of(decode_part(shapes.SERVICE_SPEC, data.get("Spec")))
     previous = data.get("PreviousSpec")
     service = Service(
@@ -265,7 +265,7 @@ def service_of(data: Json, before: Service | None = None) -> Service:
 
 
 def _spec_versions(service: Service, before: Service | None) -> tuple[int, int]:
-    """Return the versions of the spec and of the previous one, which an engine does not report."""
+    """Return the versions of the current and the previous spec, which an engine does not report."""
     if before is None:
         return service.version, max(service.version - 1, 0)
     if before.spec == service.spec:

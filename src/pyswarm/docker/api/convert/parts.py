@@ -156,7 +156,7 @@ class GoStruct:
         return tuple(map(convert, self.each(key))) if key in self._fields else ()
 
     def present(self, keys: Iterable[str]) -> list[str]:
-        """Return those of ``keys`` whose fields are set."""
+        """Return the ``keys`` whose fields are set."""
         return list(filter(self._fields.__contains__, keys))
 
     def struct(self, key: str) -> GoStruct:

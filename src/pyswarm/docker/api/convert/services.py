@@ -252,7 +252,7 @@ def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
 
 
 def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
-    """Convert the endpoint that a service requests, or the one that it was given."""
+    """Convert a service's requested or allocated endpoint spec."""
     if data is None:
         return None
     mode = data.text("Mode")

@@ -30,7 +30,7 @@ from pyswarm.model.defaults import RESTART
 from pyswarm.model.labels import no_labels
 from pyswarm.model.objects import Endpoint
 
-CACHED_SPECS_MAX = 8  # specs that are cached for one service: few tasks have older ones
+CACHED_SPECS_MAX = 8  # the most specs that are cached per service; few tasks have older specs
 STATES = {str(state): state for state in TaskState}
 
 
@@ -109,7 +109,8 @@ def _task_spec_of(raw: Json) -> TaskSpec:
 
 
 def _spec_version(spec: TaskSpec, service: Service | None) -> int:
-    """Return the version of the service's spec from which the task was made; 0 for an older one."""
+    """Return the version of the service's spec from which the task was made. It is 0 if the task
+    matches neither the current spec nor the previous spec."""
     if service is None:
         return 0
     if service.spec.task == spec:
@@ -121,14 +122,17 @@ def _spec_version(spec: TaskSpec, service: Service | None) -> int:
 
 
 def _start_after(spec: TaskSpec, created_at: float) -> float:
-    """Return when a waiting task may start: it was created when the one before it ended."""
+    """Return when a waiting task may start: after the restart delay, counted from its creation,
+    which is when its predecessor ended."""
     policy = spec.restart or RESTART
     delay = RESTART.delay if policy.delay is None else policy.delay
     return created_at + (delay or 0.0)
 
 
 def _endpoint_of(created_at: float, service: Service | None) -> Endpoint | None:
-    """Return the service's endpoint, or the previous one if the task is older than the new one."""
+    """Return the task's endpoint. This is the service's current endpoint, unless the last update
+    changed the endpoint after the task was created. The task then has the previous spec's
+    endpoint."""
     if service is None or service.endpoint is None:
         return None
     previous = service.previous_spec

@@ -1,7 +1,7 @@
 """Conversion of ``TaskSpec`` and tasks.
 
-Docker distinguishes parts that a request has without content (``"Placement": {}``) from missing
-ones; ``TaskSpec.given`` has the names of the former.
+Docker distinguishes an empty part of a request (``"Placement": {}``) from a missing part.
+``TaskSpec.given`` has the names of the parts that were present but empty.
 """
 
 from __future__ import annotations
@@ -70,8 +70,8 @@ RUNTIME_MISMATCH = "mismatched Runtime and *Spec fields"
 
 
 def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
-    """Convert a decoded body to a task spec. ``networks`` are those that a service has outside its
-    template.
+    """Convert a decoded body to a task spec. ``networks`` are the networks at the top level of the
+    service's spec, which apply if the task template has none.
 
     Raises ``InvalidArgument`` where Docker's conversion fails.
     """

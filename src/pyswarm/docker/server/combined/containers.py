@@ -1,8 +1,8 @@
 """Shows an engine's containers as Docker's swarm mode would.
 
-The engine sees a container on overlay networks as sharing the namespace of another one, its holder.
-These views give the container its networks and ports, and leave the holders and their image out of
-lists, counts and events.
+The engine sees a container on overlay networks as sharing the network namespace of a helper
+container, its *holder*. These views give the container its networks and ports, and leave the
+holders and their image out of lists, counts and events.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ class ContainerViews:
     def _networks(
         self, inspected: Json, holder: Json | None, task_id: str, *, is_running: bool
     ) -> dict[str, Json]:
-        """Return the container's endpoints on the engine's networks and on the swarm's."""
+        """Return the container's endpoints on both the engine's and the swarm's networks."""
         id, node, lookup = inspected["Id"], self._node(), self._standalone.wiring.swarm_network
         record = self._standalone.records.all.get(id)
         hidden = ("none", GATEWAY) if self._uses_holder(inspected) else ()
@@ -266,7 +266,7 @@ class ContainerViews:
 
 
 def without_holder_image(images: Sequence[Json]) -> list[Json]:
-    """Return a list of images without the holders' one."""
+    """Return a list of images without the image that holders run."""
     return [image for image in images if f"{REPOSITORY}:latest" not in items(image.get("RepoTags"))]
 
 

@@ -24,8 +24,12 @@ FORMAT = 1
 
 @attrs.define(eq=False)
 class ContainerRecord:
-    """One container. If it was created on an overlay network, it has a holder, which owns its
-    namespace and all its networks. Otherwise ``endpoints`` has only its overlay networks."""
+    """The stored settings of one container.
+
+    A container that was created on an overlay network has a holder: a helper container that owns
+    the network namespace. ``endpoints`` then has all of the container's networks. Without a holder,
+    ``endpoints`` has only the overlay networks.
+    """
 
     id: str
     endpoints: dict[str, dict[str, Any]] = attrs.Factory(dict)
@@ -34,9 +38,11 @@ class ContainerRecord:
     """The end of the holder's name; "" without a holder."""
     config: dict[str, Any] = attrs.Factory(dict)
     host_config: dict[str, Any] = attrs.Factory(dict)
-    """These two have the settings that were moved from the container to its holder."""
+    """``config`` and ``host_config`` have the settings that were moved from the container to its
+    holder."""
     network_ids: dict[str, str] = attrs.Factory(dict)
-    """The networks of its last run, by name. Compose compares their ids with the current ones."""
+    """The networks of its last run, by name. Compose compares their ids with the ids of the current
+    networks."""
 
     @property
     def holder(self) -> str:

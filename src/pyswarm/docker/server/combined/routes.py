@@ -1,4 +1,4 @@
-"""The routes whose answers combine a container engine's objects with the swarm's."""
+"""The routes whose answers combine a container engine's objects with the swarm's objects."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ Send = Callable[[str, str, bytes], Awaitable[Response]]  # ``send(method, target
 
 @attrs.frozen
 class Exchange:
-    """A client's request, with the two sides that can answer it. ``engine`` raises the engine's
-    refusals, and ``swarm`` returns the swarm's."""
+    """A client's request, with the two sides that can answer it. ``engine`` raises an exception for
+    an error response, whereas ``swarm`` returns the error response."""
 
     method: str
     target: str
@@ -152,7 +152,8 @@ class CombinedRoutes:
     async def _inspect_container(self, call: Exchange) -> Response:
         engine_answer = await call.from_engine()
         if token := fields(engine_answer, "Config", "Labels").get(HOLDER_LABEL):
-            # Programs look for their container by the id in /proc/self/mountinfo: the holder's.
+            # Programs look for their container by the id in /proc/self/mountinfo, which is the id
+            # of its holder.
             is_by_id = str(engine_answer["Id"]).startswith(call.parts[1])
             if not is_by_id or not (owner := await self.views.owner(token)):
                 raise Refused(404, f"No such container: {unquote(call.parts[1])}")

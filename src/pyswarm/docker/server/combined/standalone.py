@@ -187,7 +187,7 @@ class StandaloneContainers:
             raise Refused(500, f"container {record.id} is not connected to network {name}")
 
     async def _change(self, record: ContainerRecord, endpoints: dict[str, dict[str, Any]]) -> None:
-        """Change a container's networks; after an error it keeps the old ones."""
+        """Change a container's networks; after an error it keeps its old networks."""
         before, record.endpoints = record.endpoints, endpoints
         self.records.all[record.id] = record
         try:

@@ -1,9 +1,14 @@
-"""Brings the networks of one stand-alone container in line with its record.
+"""Connects a stand-alone container to the networks that its stored ``ContainerRecord`` lists.
 
-While the container runs, it has an attachment on each of its overlay networks. A container that was
-created on one also has a holder (:mod:`pyswarm.executors.container.namespaces`), so that its
-networks are ready before its program starts. The engine provides the holder with the container's
-other networks, its published ports and its route to the outside. Every step can be repeated.
+While the container runs, the leader gives it an attachment, with an address, on each of its overlay
+networks.
+
+A container that was created on an overlay network also has a *holder*: a helper container that owns
+the network namespace (:mod:`pyswarm.executors.container.namespaces`). The holder starts first, so
+the networks are ready before the container's program starts. The engine gives the holder the
+container's non-overlay networks, published ports and route to the outside.
+
+Every step is idempotent.
 """
 
 from __future__ import annotations
@@ -35,9 +40,10 @@ GATEWAY = "docker_gwbridge"
 """The engine's network through which holders reach the outside, as in Docker's swarm mode."""
 
 ATTACH_S = 20.0  # how long a container waits for its addresses, as in Docker
-POLL_S = 0.5  # the interval between checks that the node has its own address on a network too
+POLL_S = 0.5  # the interval between checks that the node itself has an address on the network too
 SHORT_ID = 12
-ID_PREFIX_MIN = 4  # a shorter reference is taken for a name: "db" is also a prefix of some ids
+# A shorter reference is treated as a name, since a name like "db" is also a prefix of some ids.
+ID_PREFIX_MIN = 4
 
 HOSTS_LINE_SUFFIX = "\t# overlay"  # ends the lines that the node adds to a container's /etc/hosts
 
@@ -72,7 +78,8 @@ class Wiring:
 
     async def resolve(self, reference: str) -> tuple[str, bool]:
         """Return a network's name, and whether it is an overlay network. A worker knows only the
-        networks that it uses, so it leaves any unknown one for the leader to find."""
+        networks that it uses, so it assumes that an unknown network is an overlay network, which
+        the leader then looks up."""
         network = self.swarm_network(reference)
         if network is not None and network.is_node_local:
             if not network.spec.attachable:
@@ -93,38 +100,39 @@ class Wiring:
         """Set up the networks of the container that the engine describes as ``details``. A
         container without a holder gets its interfaces only once it is running."""
         overlays: dict[str, Mapping[str, Any]] = {}
-        others: dict[str, Mapping[str, Any]] = {}
+        engine_networks: dict[str, Mapping[str, Any]] = {}
         for reference, settings in record.endpoints.items():
             name, is_overlay = await self.resolve(reference) if record.holder else (reference, True)
-            (overlays if is_overlay else others)[name] = settings
+            (overlays if is_overlay else engine_networks)[name] = settings
         names = str(details["Name"]).lstrip("/"), record.config.get("Hostname") or ""
         networks = await self._attach(record.id, overlays, names)
-        owner = details
+        namespace_owner = details
         if record.holder:
             endpoints = {
-                name: _with_names(name, endpoint, details) for name, endpoint in others.items()
+                name: _with_names(name, endpoint, details)
+                for name, endpoint in engine_networks.items()
             }
-            if not others and not all(network.spec.internal for network in networks):
+            if not engine_networks and not all(network.spec.internal for network in networks):
                 endpoints[GATEWAY] = {}
-            owner = await self._run_holder(record, details, endpoints)
-        if (node := self._node()) is None or not fields(owner, "State").get("Pid"):
+            namespace_owner = await self._run_holder(record, details, endpoints)
+        if (node := self._node()) is None or not fields(namespace_owner, "State").get("Pid"):
             return
         ids = {
             name: endpoint["NetworkID"]
-            for name, endpoint in _endpoints(owner).items()
-            if name in others
+            for name, endpoint in _endpoints(namespace_owner).items()
+            if name in engine_networks
         }
         record.network_ids = ids | {network.spec.name: network.id for network in networks}
-        is_internal = bool(record.holder) and not others
-        with network_namespace(owner) as namespace:
-            resolv_conf = read_network_file(owner, "ResolvConfPath")
+        is_internal = bool(record.holder) and not engine_networks
+        with network_namespace(namespace_owner) as namespace:
+            resolv_conf = read_network_file(namespace_owner, "ResolvConfPath")
             await node.attachments.connect(
                 record.id, namespace, resolv_conf, has_other_networks=not is_internal
             )
         addresses = [
             address for task in node.attachments.of(record.id) for address in own_addresses(task)
         ]
-        _write_hosts(owner, fields(details, "Config"), addresses)
+        _write_hosts(namespace_owner, fields(details, "Config"), addresses)
 
     async def _attach(
         self, container_id: str, overlays: local_networks.Endpoints, names: Sequence[str]
@@ -169,7 +177,7 @@ class Wiring:
             holder = None
         if not fields(holder, "State").get("Running"):
             if fields(details, "State").get("Pid"):
-                return {}  # a new holder would have another namespace than the container
+                return {}  # a new holder would not share the running container's namespace
             if holder is None:
                 await self.create_holder(record, fields(details, "Config"), endpoints)
             else:
@@ -222,7 +230,8 @@ class Wiring:
         if (node := self._node()) is not None:
             await node.attachments.disconnect(record.id)
         if record.holder and self._client.is_podman and not is_removed:
-            with suppress(EngineRefusal):  # Podman keeps a container that another one depends on
+            # Podman cannot remove a holder while its container exists.
+            with suppress(EngineRefusal):
                 await self._client.ask("POST", f"/containers/{record.holder}/stop", {"t": 0})
         elif record.holder:
             await delete(self._client, record.holder)
@@ -242,7 +251,8 @@ def _matches_reference(network: Network, reference: str) -> bool:
 def _attached_networks(
     node: RunningNode, container_id: str, references: Iterable[str]
 ) -> Sequence[Network] | None:
-    """Return the networks that a container is attached to; None unless they are exactly these."""
+    """Return the networks that a container is attached to; None unless they match ``references``
+    exactly."""
     ids = [
         network.network_id
         for task in node.attachments.of(container_id)
@@ -270,9 +280,10 @@ def _config(
 def _with_names(
     network: str, settings: Mapping[str, Any], details: Mapping[str, Any]
 ) -> Mapping[str, Any]:
-    """Return a holder's endpoint on an engine's network, where it has its container's names."""
+    """Return the holder's endpoint settings for one of the engine's networks. The container's name
+    and short id are added as aliases, so that other containers can resolve them."""
     if network == "bridge":
-        return settings  # the default network has no names
+        return settings  # the default network does not support aliases
     names = str(details["Name"]).lstrip("/"), str(details["Id"])[:SHORT_ID]
     return {**settings, "Aliases": [*items(settings.get("Aliases")), *names]}
 
@@ -290,9 +301,10 @@ def _refusal(error: SwarmError, overlays: Iterable[str]) -> Refused:
 def _write_hosts(
     owner: Mapping[str, Any], config: Mapping[str, Any], addresses: Sequence[str]
 ) -> None:
-    """Make the container's host name resolve to its overlay addresses, and not to the gateway's."""
+    """Make the container's host name resolve to its overlay addresses, and not to its address on
+    the gateway network."""
     if any(mount.get("Destination") == "/etc/hosts" for mount in items(owner.get("Mounts"))):
-        return  # the file is the user's
+        return  # the user has mounted a file there, which must not be changed
     text = read_network_file(owner, "HostsPath")
     gateway_address = fields(owner, "NetworkSettings", "Networks", GATEWAY).get("IPAddress")
     lines = [

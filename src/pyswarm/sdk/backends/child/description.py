@@ -37,7 +37,7 @@ class NodeLaunch:
 
     constructor: str
     arguments: Mapping[str, bytes] = attrs.field(repr=False)
-    """The pickle of each argument, so that an error can name the one that fails."""
+    """The pickle of each argument, so that an error can name the argument that fails."""
     directory: str
     """The directory of the sockets."""
     is_temporary: bool

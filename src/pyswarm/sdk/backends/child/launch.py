@@ -32,7 +32,7 @@ _FORKED_WITHOUT_EXEC = 0x40  # Linux's PF_FORKNOEXEC
 
 
 class ChildProcess:
-    """A node's process that this one has started."""
+    """A child process that runs a node."""
 
     def __init__(
         self, process: subprocess.Popen[bytes], stdin: socket.socket, output: Path

@@ -57,7 +57,7 @@ class ProcessMethods(ApiObject, target="process"):
     async def _release(self, client: str, wait_s: float | None) -> bool:
         """Stop counting as a client, and return whether the node stops as a result.
 
-        The last client waits ``wait_s`` seconds for a new one. With None it returns at once, and
+        The last client waits ``wait_s`` seconds for a new client. With None it returns at once, and
         the process waits by itself.
         """
         return await self._process.release(client, wait_s)

@@ -1,8 +1,8 @@
 """Finds out whether an address leads to pyswarm or to a Docker engine, and connects to the engine.
 
-A path may be that of pyswarm's control socket or of an engine's socket. Both get an HTTP request:
-an engine answers, a control socket closes the connection. The client for engines is imported only
-when there is one, since it needs an extra.
+A path may lead to pyswarm's control socket or to an engine's socket. To tell them apart, an HTTP
+request is sent: an engine answers it, and a control socket closes the connection. The client for
+engines is imported only once an engine was found, since it needs an extra.
 """
 
 from __future__ import annotations

@@ -57,7 +57,8 @@ class SwarmEngine:
     """The engine of a manager."""
 
     def __init__(self, address: EngineAddress) -> None:
-        # Whole specs are written back, so the version must be one that has all their fields.
+        # Whole specs are written back, so the API version must be new enough to have all their
+        # fields.
         newest = requested_version(os.environ)
         self.client: EngineClient = EngineClient(address, oldest=OLDEST, newest=newest, keeps=True)
         self._connection_limiter = trio.CapacityLimiter(

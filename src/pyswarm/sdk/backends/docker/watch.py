@@ -44,8 +44,8 @@ class ChangeWatcher:
         self._mirror = mirror
         self._fetch = fetch
         self.epoch: int = int.from_bytes(system_entropy(6), "big")
-        """Identifies this connection. Versions are counted per connection, so those of another
-        connection are meaningless here."""
+        """Identifies this connection. Versions are counted per connection, so a version from
+        another connection is meaningless here."""
         self._events: dict[trio.Event, None] = {}
         self._watchers = 0
         self._refresh_requested = trio.Event()

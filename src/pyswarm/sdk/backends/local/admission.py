@@ -3,7 +3,8 @@
 A replica usually joins as a manager. It is a worker if it was demoted, or if it joined while a
 manager ran a version without spare replicas. It then asks the leader for admission. As long as
 every manager must vote, the leader must not exceed the requested number of managers, so it handles
-one admission at a time. Admissions are idempotent: a retry completes one that a crash interrupted.
+one admission at a time. Admissions are idempotent: a retry completes an admission that a crash
+interrupted.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from pyswarm.runtime.tls.forming import PromotionRequest
 
 
 async def admit(leader: RunningNode, admission: PromotionRequest) -> bool:
-    """Promote the node if it can be a spare, if a manager is missing, or if it replaces one.
+    """Promote the node if it can be a spare, if a manager is missing, or if the node replaces a
+    manager.
 
     Return whether its desired role is manager. If a step fails, the error is raised and the replica
     retries.
@@ -50,6 +52,6 @@ async def remove_earlier_identities(manager: RunningNode, node: Node) -> None:
 
 def _is_earlier_identity(other: Node, node: Node) -> bool:
     """Return whether ``other`` is an earlier identity of ``node``. The address alone is not enough,
-    because a stopped node's address may have been given to another."""
+    because a stopped node's address may have been given to another node."""
     is_same = (other.addr, other.hostname) == (node.addr, node.hostname)
     return is_same and other.id != node.id and not other.should_be_manager

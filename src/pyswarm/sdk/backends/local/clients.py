@@ -28,7 +28,7 @@ from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.operations import target_class
 
-CLIENTS_MAX = 1024  # on one replica; further clients go to another one
+CLIENTS_MAX = 1024  # the limit per replica; further clients go to another replica
 
 UNACKNOWLEDGED_MS = 60_000
 """The kernel closes a connection whose heartbeats stay unacknowledged for this long, because the

@@ -99,7 +99,7 @@ async def _demote_self(node: RunningNode) -> None:
     """Ask to be demoted and wait for it. A swarm without a quorum cannot be asked."""
 
     # With ``force`` a failure does not matter: then this member stays in the Raft group's
-    # configuration until the others demote it.
+    # configuration until the other managers demote it.
     with suppress(SwarmError), trio.move_on_after(LEAVE_S):
         await node.request(LeaveNode(node.machine.node_id, True), timeout_s=LEAVE_S)
         while node.machine.manager is not None:  # noqa: ASYNC110 - no event announces this

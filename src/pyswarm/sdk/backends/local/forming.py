@@ -229,7 +229,8 @@ class ReplicaStartup:
         return attrs.evolve(self.settings, advertise_addr=moved or self.settings.advertise_addr)
 
     def _moved_addr(self, disk: Disk, record: NodeRecord, listed: Sequence[str]) -> str | None:
-        """Return the address of a node that listens on all addresses, if its former one is gone."""
+        """Return the new address to advertise for a node that listens on all interfaces, or None if
+        its former address is still valid."""
         former = addresses.split(record.addr)
         keeps_port = self.settings.listen_addr is None or former.port == self._listen.port
         if keeps_port and addresses.is_local_address(record.addr):

@@ -262,7 +262,7 @@ class Member(NodeBackend):
     # -- keys and payloads
 
     async def seal(self, data: bytes) -> Sealed:
-        # Sealing keys are never removed, so even a stale store has a valid one.
+        # Sealing keys are never removed, so even a stale store has a valid key.
         if not self.node.store.has_swarm:
             while not (await self.node.barrier()).has_swarm:
                 await self.node.wait_changed()  # the swarm is still being initialized

@@ -61,7 +61,8 @@ async def until_joined(member: Member) -> None:
 
 
 def entered(settings: Settings, prepare: Prepare, wait: Wait) -> Startable[Member]:
-    """Return :func:`running`, in a thread of its own if the settings or the caller need one."""
+    """Return :func:`running`, hosted in a new thread if the settings or the caller's event loop
+    require that."""
     return Startable("node", running(settings, prepare, wait), own_thread=settings.own_thread)
 
 
