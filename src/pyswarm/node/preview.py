@@ -9,6 +9,7 @@ jump to other deadlines, such as the day after which the tasks of a lost node ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 
 import attrs
 
@@ -16,6 +17,7 @@ from pyswarm.env import Rng
 from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
+from pyswarm.model.specs import ReplicatedJob
 from pyswarm.node.admission import Admission
 from pyswarm.node.context import Context
 from pyswarm.node.nodes import record_status
@@ -28,6 +30,7 @@ from pyswarm.orchestrator.order import RECONCILERS, rebuild
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.restart import Restarts
 from pyswarm.orchestrator.rollout import progress
+from pyswarm.orchestrator.runs import SlotState, slot_state
 from pyswarm.orchestrator.task import is_unplaced, may_hold_node
 from pyswarm.orchestrator.update import Updates
 from pyswarm.scheduler import Scheduler
@@ -279,7 +282,23 @@ def _missing_count(view: Reader, service: Service) -> int:
     waiting = sum(map(is_unplaced, tasks))
     if isinstance(mode, Replicated):
         return max(waiting, mode.replicas - sum(map(is_placed, tasks)))
-    return waiting
+    return waiting + abandoned_slots(service, tasks)
+
+
+def abandoned_slots(service: Service, tasks: Iterable[Task]) -> int:
+    """Return how many slots of a replicated job will never complete in its current iteration,
+    because the restart policy does not replace their tasks. It is 0 for any other service."""
+    if not isinstance(service.spec.mode, ReplicatedJob) or service.job_status is None:
+        return 0
+    slots: dict[int, list[Task]] = {}
+    for task in sorted(tasks, key=attrgetter("created_at")):
+        if task.job_iteration == service.job_status.iteration:
+            slots.setdefault(task.slot, []).append(task)
+    return sum(
+        slot_state(history) is SlotState.OVER
+        and all(task.state is not TaskState.COMPLETE for task in history)
+        for history in slots.values()
+    )
 
 
 def unfinished_updates(view: Reader, among: Iterable[Service] | None = None) -> dict[str, str]:

@@ -59,6 +59,9 @@ FINAL_SLACK = 1.0
 ``monitor``."""
 
 Key = tuple[int, str]
+Order = tuple[str, Key]
+"""The position of a slot in an update. The slots of a global service go by the host names of their
+nodes, because node ids are random, and the order can decide which task gets freed room."""
 _FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 _DEFAULT = UpdateConfig()
 
@@ -136,6 +139,11 @@ def _is_process(task: Task) -> bool:
     return task.container_id == task.id
 
 
+def _order_of(key: Key, reader: Reader) -> Order:
+    node = reader.node(key[1]) if key[1] else None
+    return node.hostname if node is not None else "", key
+
+
 class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
@@ -169,11 +177,11 @@ class Rollout:
         slots: dict[Key, list[Task]] = {}
         for task in reader.tasks_of_service(service.id):
             slots.setdefault(slot_key(task), []).append(task)
-        self._dirty: dict[Key, None] = {}
-        self._unplaced: dict[Key, None] = {}
+        self._dirty: dict[Key, Order] = {}
+        self._unplaced: dict[Key, Order] = {}
         for key, tasks in slots.items():
             self._classify_slot(key, tasks, reader)
-        self._heap = list(self._dirty)
+        self._heap = list(self._dirty.values())
         heapify(self._heap)
 
     @property
@@ -193,7 +201,7 @@ class Rollout:
         self._unplaced.pop(key, None)
         self._classify_slot(key, tasks, reader)
         if key in self._dirty:
-            heappush(self._heap, key)
+            heappush(self._heap, self._dirty[key])
 
     def _classify_slot(self, key: Key, tasks: list[Task], reader: Reader) -> None:
         phase, up_at = self.phase(tasks, reader)
@@ -202,9 +210,9 @@ class Rollout:
         self._delayed.discard(key)
         self._trials.discard(key)
         if phase is SlotPhase.DIRTY:
-            self._dirty[key] = None
+            self._dirty[key] = _order_of(key, reader)
         elif phase is SlotPhase.UNPLACED:
-            self._unplaced[key] = None
+            self._unplaced[key] = _order_of(key, reader)
         elif phase is SlotPhase.BUSY:
             self.busy[key] = None
         elif phase is SlotPhase.UP:
@@ -286,9 +294,9 @@ class Rollout:
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
 
     def next_slot(self, now: float) -> Key | None:
-        """Return the lowest dirty slot; None if there is none, or ``parallelism`` is reached.
+        """Return the first dirty slot; None if there is none, or ``parallelism`` is reached.
 
-        If all slots are unplaced, the lowest slot is started like a dirty slot, so that the update
+        If all slots are unplaced, the first slot is started like a dirty slot, so that the update
         monitors at least one task of the new spec.
         """
         self._delayed.pop_due(now)
@@ -298,14 +306,14 @@ class Rollout:
         if self.is_paused_for_approval or self._trial_ends_at(now) is not None:
             return None
         while self._heap:
-            if self._heap[0] in self._dirty:
-                return self._heap[0]
+            if self._dirty.get(key := self._heap[0][1]) == self._heap[0]:
+                return key
             heappop(self._heap)
-        return None if self.busy or self.up else min(self._unplaced, default=None)
+        return None if self.busy or self.up else next(iter(self.unplaced_slots()), None)
 
     def unplaced_slots(self) -> list[Key]:
-        """Return the UNPLACED slots, lowest first."""
-        return sorted(self._unplaced)
+        """Return the UNPLACED slots, in the order of the update."""
+        return [key for _, key in sorted(self._unplaced.values())]
 
     @property
     def is_waiting_for_tasks(self) -> bool:

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from pyswarm import InvalidArgument, LocalSwarm, service_spec
+from pyswarm.scheduler import plan
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 
@@ -180,3 +181,59 @@ def test_a_fleet_that_no_swarm_can_repeat_is_refused():
     existing = p.fleet([p.node("a")], [p.service("web")]).settled().existing
     with pytest.raises(InvalidArgument, match="existing tasks"):
         LocalSwarm.from_fleet(p.fleet([p.node("a")], existing=existing))
+
+
+def running_in_a_swarm(fleet, name, seed):
+    async def main():
+        async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=seed) as swarm:
+            return len(await (await (await swarm.leader()).services.get(name)).running())
+
+    return trio.run(main)
+
+
+@pytest.mark.seeds("seed", range(3, 6))
+def test_a_global_service_is_updated_in_the_order_of_the_host_names(seed):
+    """If b were updated first, `free` would take the room that only `fixed` needs."""
+    services = [
+        p.service("agent", mode="global", reserve_cpu=2),
+        p.service("free", reserve_cpu=1),
+        p.service("fixed", reserve_cpu=1, constraints=["node.hostname==b"]),
+    ]
+    fleet = p.fleet([p.node("b", cpus=2), p.node("a", cpus=2)], services).settled()
+    fleet = fleet.deploy(p.service("agent", mode="global", reserve_cpu=1))
+    p.assert_placed(fleet, "fixed")
+    assert running_in_a_swarm(fleet, "fixed", seed) == 1
+
+
+@pytest.mark.parametrize(("priority", "winner"), [(0, "metrics"), (10, "logs")])
+def test_global_services_compete_alike_in_a_plan_a_fleet_and_a_swarm(priority, winner):
+    nodes = [p.node("a", cpus=2)]
+    services = [
+        p.service("metrics", mode="global", reserve_cpu=2),
+        p.service("logs", mode="global", reserve_cpu=1, priority=priority),
+    ]
+    p.assert_placed(plan(nodes, services), winner)
+    for fleet in (p.fleet(nodes, services), p.fleet(nodes).settled().deploy(*services)):
+        p.assert_placed(fleet, winner)
+    assert running_in_a_swarm(p.fleet(nodes, services), winner, seed=0) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_a_swarm_starts_from_a_fleet_that_lists_a_worker_before_its_managers(seed):
+    fleet = p.fleet([p.node("app"), *p.nodes(3, "manager", role="manager")], [p.service("web")])
+    assert running_in_a_swarm(fleet, "web", seed) == 1
+
+
+@pytest.mark.parametrize("max_concurrent", [1, 2])
+def test_a_job_that_restarts_no_task_does_not_survive_the_loss_of_one(max_concurrent):
+    options = {"replicas": 2, "max_concurrent": max_concurrent, "restart_condition": "none"}
+    job = service_spec("job", image="work", mode="replicated-job", **options)
+    fleet = p.fleet(p.nodes(3), [job]).settled()
+    assert not fleet.missing
+    with pytest.raises(AssertionError, match="after the loss of node-1, job lacks 1 of its tasks"):
+        fleet.assert_survives()
+    after = fleet.lose("node-1")
+    assert after.missing == {"job": 1}
+    with pytest.raises(AssertionError, match="without any loss, job lacks 1 of its tasks"):
+        after.settled().assert_survives()

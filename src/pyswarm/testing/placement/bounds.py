@@ -44,7 +44,7 @@ from pyswarm.model import (
 from pyswarm.model.draining import DRAIN_ORDER
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
-from pyswarm.node.preview import is_placed, unfinished_updates
+from pyswarm.node.preview import abandoned_slots, is_placed, unfinished_updates
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.place import load_scheduler
 from pyswarm.orchestrator.rollout import settings
@@ -163,12 +163,12 @@ class Bounds:
 
     def _carry_over(self, stored: Service) -> ServiceBounds:
         """Return the bounds that hold if the change places no task and preempts none."""
-        tasks = [
-            t for t in self.store.tasks_of_service(stored.id) if is_placed(t) or is_unplaced(t)
-        ]
+        all_tasks = self.store.tasks_of_service(stored.id)
+        tasks = [task for task in all_tasks if is_placed(task) or is_unplaced(task)]
         tasks.sort(key=lambda task: task.created_at)
         mode = stored.spec.mode
-        wanted = mode.replicas if isinstance(mode, Replicated) else len(tasks)
+        slots = len(tasks) + abandoned_slots(stored, all_tasks)
+        wanted = mode.replicas if isinstance(mode, Replicated) else slots
         new = ServiceBounds(stored, tasks, wanted)
         if self.before is None:
             new.fixed, new.slot_nodes = list(filter(is_placed, tasks)), stored.slot_nodes

@@ -22,8 +22,6 @@ from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Availability,
-    Global,
-    GlobalJob,
     Network,
     Node,
     NodeState,
@@ -117,15 +115,12 @@ class Fleet:
         """The last step. A change sets it. In a new fleet, it is the step that creates the
         services."""
         nodes, specs = self.nodes, self.services
-        first = [self._deployment(spec) for spec in specs if _is_global(spec)]
 
         def begin(tx: Transaction, context: Context) -> None:
             requests.check_unique("node", (node.id for node in nodes))
             requests.check_unique("service", (spec.name for spec in specs))
-            for deploy in first:
-                deploy(tx, context)
 
-        actions = [begin, *self._creations([spec for spec in specs if not _is_global(spec)])]
+        actions = [begin, *self._creations(requests.deployment_order(specs))]
         start = partial(_preview_of, scheduler_maker(self.strategy, self.filters), self.admission)
         return Step(requests.initial_store(nodes, self._given, self.networks), actions, start)
 
@@ -344,7 +339,7 @@ class Fleet:
         }
         changed = [spec for spec in changed if spec.name not in redefined]
         wanted = list(changed)
-        changed.sort(key=lambda spec: spec.name in present or not _is_global(spec))
+        changed = requests.deployment_order(changed, present)
         fleet = self
         if redefined:
             fleet = self._with_description(
@@ -358,7 +353,7 @@ class Fleet:
     def scale(self, name: str, replicas: int) -> Fleet:
         """Change the number of replicas of a replicated service or job."""
         spec = self._service(name)
-        if _is_global(spec):
+        if requests.is_global(spec):
             raise InvalidArgument(f"service {name} is global, so it cannot be scaled")
         is_job = isinstance(spec.mode, ReplicatedJob)
         mode = ReplicatedJob(replicas, replicas) if is_job else Replicated(replicas)
@@ -389,6 +384,8 @@ class Fleet:
         orders of events to try, this method warns. It then returns a number that is proved to fit
         or, without any proof, the smallest number that it has found.
         """
+        if not isinstance(limit, int) or limit < 0:
+            raise InvalidArgument(f"limit must be an integer of 0 or more, not {limit!r}")
         fleet = self.settled()
         spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
         if not isinstance(spec.mode, Replicated):
@@ -552,10 +549,6 @@ def _replicas_if_ordinary(spec: ServiceSpec) -> int:
 
 def _is_scaled(old: ServiceSpec, new: ServiceSpec) -> bool:
     return type(old.mode) is type(new.mode) and attrs.evolve(old, mode=new.mode) == new
-
-
-def _is_global(spec: ServiceSpec) -> bool:
-    return isinstance(spec.mode, Global | GlobalJob)
 
 
 def _with_availability(availability: Availability, node: Node) -> Node:

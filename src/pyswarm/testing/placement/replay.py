@@ -21,8 +21,6 @@ from pyswarm.executors.function import TaskFunction
 from pyswarm.model import (
     Availability,
     ContainerSpec,
-    Global,
-    GlobalJob,
     NetworkSpec,
     Node,
     NodeDescription,
@@ -41,7 +39,7 @@ from pyswarm.scheduler.plan import node_names
 from pyswarm.scheduler.planfile import networks_of
 from pyswarm.store import Reader
 from pyswarm.testing.placement.fleets import Fleet
-from pyswarm.testing.placement.requests import with_image
+from pyswarm.testing.placement.requests import deployment_order, with_image
 
 FOUNDER = "fleet-manager"  # the name of the manager that is added if the first node is a worker
 IDLE_IMAGE = "idle"
@@ -139,7 +137,7 @@ class Replay:
             await self._lose(swarm, [node for node in nodes if node.state is NodeState.DOWN])
             await _wait_for_rest(swarm)
             present = {service.name for service in await (await swarm.leader()).services.list()}
-            for spec in sorted(specs, key=lambda s: s.name in present or not _is_global(s)):
+            for spec in deployment_order(specs, present):
                 await _deploy(swarm, spec)
             for name in removed:
                 await (await (await swarm.leader()).services.get(name)).remove()
@@ -172,7 +170,10 @@ class Replay:
         founder_id = swarm._node_ids[FOUNDER]
         other = next(node for node in swarm.managers if node.node_id != founder_id)
         await (await other.nodes.get(founder_id)).demote()
-        await _wait_until(swarm, lambda view: view.need("node", founder_id).role is Role.WORKER)
+        # The founder may still lead, so it must not be the one that is asked.
+        await _wait_until(
+            swarm, lambda view: view.need("node", founder_id).role is Role.WORKER, other
+        )
         await swarm._discard(FOUNDER)
         await (await (await swarm.leader()).nodes.get(founder_id)).remove(force=True)
 
@@ -204,10 +205,6 @@ def _check_quorum(changes: Iterable[tuple[Sequence[Node], object, object]]) -> N
                 f"a swarm cannot repeat a fleet whose managers lose their quorum: {warning}",
                 hint="give the fleet more managers, or crash them after the swarm has started",
             )
-
-
-def _is_global(spec: ServiceSpec) -> bool:
-    return isinstance(spec.mode, Global | GlobalJob)
 
 
 async def _deploy(swarm: Nodes, spec: ServiceSpec) -> None:
@@ -242,9 +239,12 @@ async def _wait_for_rest(swarm: Nodes) -> None:
     await _wait_until(swarm, _is_at_rest)
 
 
-async def _wait_until(swarm: Nodes, condition: Callable[[Reader], bool]) -> None:
+async def _wait_until(
+    swarm: Nodes, condition: Callable[[Reader], bool], manager: Cluster | None = None
+) -> None:
+    """Poll the store of ``manager``, or else of the leader, until the condition is true."""
     with trio.move_on_after(REST_MAX_S):
-        while not await (await swarm.leader())._member.read(condition):  # noqa: ASYNC110
+        while not await (manager or await swarm.leader())._member.read(condition):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return
     raise DeadlineExceeded(

@@ -7,7 +7,7 @@ names.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import attrs
 
@@ -17,6 +17,8 @@ from pyswarm.model import (
     Config,
     ConfigSpec,
     ContainerSpec,
+    Global,
+    GlobalJob,
     Network,
     NetworkSpec,
     Node,
@@ -32,6 +34,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.images import is_image_reference
+from pyswarm.model.policies import policy_of
 from pyswarm.model.references import reference_parts, references, with_container
 from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
 from pyswarm.node import control
@@ -109,6 +112,27 @@ def deploy(
     for task in filter(None, (tx.task(UNOWNED + given.id) for given in existing)):
         tx.delete("task", task.id, GIVEN)  # a stored task cannot change its service
         tx.create(_adopted(task, service), GIVEN)
+
+
+def is_global(spec: ServiceSpec) -> bool:
+    """Return whether a spec is that of a global service or a global job."""
+    return isinstance(spec.mode, Global | GlobalJob)
+
+
+def deployment_order(
+    specs: Iterable[ServiceSpec], existing: Container[str] = ()
+) -> list[ServiceSpec]:
+    """Return the specs of one change in the order in which they are deployed.
+
+    New global services come first, by priority, because their tasks have only one possible node and
+    cannot be preempted. ``plan`` gives them their room in the same order.
+    """
+
+    def rank(spec: ServiceSpec) -> tuple[bool, int]:
+        is_first = is_global(spec) and spec.name not in existing
+        return not is_first, -policy_of(spec).priority if is_first else 0
+
+    return sorted(specs, key=rank)
 
 
 def create_in_order(specs: Sequence[ServiceSpec], tx: Transaction, context: Context) -> None:
