@@ -10,7 +10,7 @@ from pyswarm import service_spec
 from pyswarm.node.preview import is_placed, missing_tasks, unfinished_updates
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
-from pyswarm.testing.placement.balance import balance_of
+from pyswarm.testing.placement.balance import are_complete, balance_of
 
 NAMES = ["api", "batch", "cache", "db"]
 
@@ -81,6 +81,31 @@ def histories(seed):
         yield fleet
 
 
+def round_histories(seed):
+    """Yield a fleet of equal nodes that is nearly full after a change. Only the way in which
+    ``spread`` places its tasks can prove that they fit."""
+    rng = random.Random(seed)
+    count, cpus = rng.choice([5, 6, 7]), rng.choice([4, 6, 8])
+    nodes = [p.node(f"n{n}", cpus=cpus, labels={"zone": "abc"[n % 3]}) for n in range(count)]
+    names = rng.sample(NAMES, rng.choice([2, 3]))
+
+    def spec(name):
+        size = rng.choice([1, 1, 2, 3, 4])
+        share = (count - 2) * cpus * rng.uniform(0.7, 1) / len(names)
+        return p.service(
+            name,
+            replicas=max(round(share / size), 1),
+            reserve_cpu=size,
+            preferences=["spread=node.labels.zone"] * (rng.random() < 0.5),
+            priority=int(rng.random() < 0.1),
+        )
+
+    fleet = p.fleet(nodes, map(spec, names)).settled()
+    first, second, third = rng.sample([node.id for node in nodes], 3)
+    yield (fleet := rng.choice([fleet.lose, fleet.drain])(first, second))
+    yield rng.choice([fleet.restore(first).lose(third), fleet.deploy(spec(names[0]))])
+
+
 def every_result(step):
     """Return the swarm after each order, or after as many as the search can try."""
     stores = [step.take_preview().store]
@@ -95,7 +120,7 @@ def short_searches(monkeypatch):
     monkeypatch.setattr(timing, "WORK_MAX", 8_000)
 
 
-def check_bounds(seed):
+def check_bounds(seed, histories=histories):
     for fleet in histories(seed):
         step = fleet._step
         if step.is_certain or (bounds := step.bounds()) is None:
@@ -109,6 +134,7 @@ def check_bounds(seed):
             for name, one in bounds.services.items():
                 placed = [task.node_id for task in store.tasks_of_service(name) if is_placed(task)]
                 assert one.least <= len(placed) <= one.most, name
+                assert len(placed) == one.wanted or not are_complete(bounds, [name]), name
                 assert missing_tasks(store).get(name, 0) == one.wanted - len(placed), name
                 for part, (least, most) in zip(parts, counts[name], strict=True):
                     assert least <= sum(id in part for id in placed) <= most, (name, part)
@@ -131,7 +157,7 @@ def check_search(seed, monkeypatch):
         return
     with monkeypatch.context() as patch:
         patch.setattr("pyswarm.testing.placement.history.may_depend_on_timing", lambda *_: True)
-        patch.setattr(timing, "_matters", lambda *_: True)
+        patch.setattr(timing, "_can_affect_placement", lambda *_: True)
         patch.setattr(timing.OrderSearch, "_is_new", lambda *_: True)
         *_, again = histories(seed)
         tried = every_result(again._step)
@@ -152,6 +178,12 @@ def test_bounds_hold_in_every_order(seed):
 def test_bounds_and_proved_losses_hold_in_every_order(seed):
     check_bounds(seed)
     check_losses(seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [12, 30, 43, 46, 169, 181, 208])
+def test_proofs_from_even_spreading_hold_in_every_order(seed):
+    check_bounds(seed, round_histories)
 
 
 @pytest.mark.long

@@ -97,6 +97,32 @@ def test_the_loss_of_a_zone_needs_no_search(zones):
     p.assert_placed(after.restore(zone=0), "agent", 40)
 
 
+def test_even_spreading_proves_that_large_tasks_fit_beside_small_ones(zones):
+    """Small tasks could block every node if they gathered, but no node gets more than two."""
+    services = [
+        p.service("large", replicas=28, reserve_cpu=2),
+        p.service("small", replicas=60, reserve_cpu=1),
+    ]
+    fleet = p.fleet(zones, services).settled()
+    fleet.assert_survives(any_of="zone")
+    p.assert_placed(fleet.lose(zone=0), "large")
+    with pytest.raises(AssertionError, match="expected all placed"):
+        p.assert_placed(fleet.lose(zone=[0, 1, 2, 3]), "small")
+
+
+def test_the_order_in_which_the_largest_tasks_are_lost_last_is_always_tried(monkeypatch):
+    """The large task finds no room only if all twelve small ones were displaced before it."""
+    monkeypatch.setattr(timing, "SAMPLING_WORK_MAX", 1)
+    nodes = [p.node("a", cpus=2, labels={"rack": 1}), *p.nodes(12, "b", cpus=1, labels={"rack": 1})]
+    services = [p.service("large", reserve_cpu=2), p.service("small", replicas=12, reserve_cpu=1)]
+    fleet = p.fleet(nodes, services).settled().add(*p.nodes(12, "c", cpus=2))
+    assert not fleet.lose(rack=1).missing
+    with pytest.raises(
+        AssertionError, match="large lacks 1 of its tasks\n\nThis depends on timing"
+    ):
+        fleet.assert_survives(any_of="rack")
+
+
 def test_changes_to_a_full_fleet_need_no_search(zones):
     def web(image):
         return service_spec("web", image=image, replicas=80, reserve_cpu=2, update_parallelism=20)

@@ -16,7 +16,7 @@ from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.lookup import label_values
-from pyswarm.testing.placement.balance import balance_of
+from pyswarm.testing.placement.balance import are_complete, balance_of
 from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
@@ -66,16 +66,12 @@ def assert_placed(
         if (service_bounds := bounds.services.get(service)) is None:
             return False
         if where is None:
-            return (
-                service_bounds.is_complete
-                if tasks is None
-                else service_bounds.least == service_bounds.most
-            )
+            is_exact = tasks is not None and service_bounds.least == service_bounds.most
+            return is_exact or are_complete(bounds, [service])
         nodes = {node.id for node in select(list(bounds.store.nodes()), where)}
         if tasks is None:
-            return service_bounds.is_complete and _has_exactly(
-                bounds, service, bounds.valid - nodes, 0
-            )
+            elsewhere = bounds.valid - nodes
+            return are_complete(bounds, [service]) and _has_exactly(bounds, service, elsewhere, 0)
         return _has_exactly(bounds, service, nodes, tasks)
 
     check = partial(_check_placed, service=service, tasks=tasks, on=where)

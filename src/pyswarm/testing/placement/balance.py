@@ -15,12 +15,16 @@ is circular. It therefore starts by assuming that all services fill their branch
 the lowest possible cap. It then weakens each assumption that does not follow from the other
 assumptions, by dropping the branches or raising the cap. The remaining assumptions hold by
 induction over the placements: if they are true before a task is placed, they are true after it.
+
+This also proves that tasks find room where the counting argument of
+:mod:`~pyswarm.testing.placement.headroom` cannot, because that lets the other tasks gather on any
+nodes, and ``spread`` does not.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import attrs
 
@@ -64,7 +68,7 @@ class Balance:
         tasks, each with the highest cap that is worth trying."""
         bounds, highest_caps = self.bounds, {}
         for id, service in bounds.services.items():
-            if not service.floating or service.is_disrupted or not service.is_complete:
+            if not service.floating or service.is_disrupted or service.has_gaps:
                 continue
             old = before.bounds.services.get(id)
             if _is_unchanged(service, bounds, before):
@@ -73,11 +77,15 @@ class Balance:
                     for branch in before._branches.get(id, ())
                 ]
                 self._caps |= {id: before._caps[id]} if id in before._caps else {}
-            elif _follows_its_preferences(service, old) and (template := bounds.template(service)):
+            elif (
+                _follows_its_preferences(service, old)
+                and (template := bounds.template(service))
+                and template.nodes
+            ):
                 self._branches[id] = self._even_branches(service, before)
                 has_cap = old is None or not old.floating or id in before._caps
                 if has_cap and bounds.scheduler.spreads and not service.policy.affinities:
-                    average = -(-service.wanted // max(len(template.nodes), 1))
+                    average = -(-service.wanted // len(template.nodes))
                     were_fixed = before.bounds.scheduler.counts_of(id) if service.is_updated else {}
                     self._caps[id] = max(average, before._caps.get(id, 0), *were_fixed.values())
                 highest_caps[id] = self._caps.get(id, 0) + CAPS_TRIED - 1
@@ -101,6 +109,12 @@ class Balance:
                     self._caps[id], is_stable = cap + 1, False
                     if cap == highest:
                         del self._caps[id]
+
+    def is_complete(self, service_id: str) -> bool:
+        """Return whether all tasks of a service are placed in every order. Branches and caps are
+        kept only if they have room for all its tasks, so either of them proves this."""
+        has_room = self._branches.get(service_id) or service_id in self._caps
+        return self.bounds.services[service_id].is_complete or bool(has_room)
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
         """Return the fewest and the most tasks that a service can have on these nodes."""
@@ -204,9 +218,22 @@ class Balance:
                 for other in bounds.peak
                 if other is not own
             }
-            if bounds.headroom.least(demand, others, needed, within=nodes) < needed:
+            if bounds.headroom.least(demand, others, needed, within=nodes) < needed and (
+                sum(self._room_beside_caps(demand, id, others) for id in nodes) < needed
+            ):
                 return False
         return True
+
+    def _room_beside_caps(self, demand: Demand, node_id: str, others: Mapping[Demand, int]) -> int:
+        """Return how many tasks of a demand fit on a node if each of the ``others`` has as many
+        tasks there as its cap and its total number allow."""
+        node = frozenset([node_id])
+        rivals = {
+            other: min(count, self._peak_below_cap(other, node))
+            for other, count in others.items()
+            if count and node_id in other.nodes
+        }
+        return self.bounds.headroom.least_on(demand, node_id, rivals)
 
     def _peak_below_cap(self, demand: Demand, nodes: frozenset[str]) -> int:
         """Return the most tasks of a demand that its cap allows on these nodes at once."""
@@ -244,6 +271,13 @@ def balance_of(bounds: Bounds) -> Balance:
         )
     assert balance is not None
     return balance
+
+
+def are_complete(bounds: Bounds, service_ids: Iterable[str]) -> bool:
+    """Return whether these services are proved to have all their tasks in every order."""
+    return all(
+        bounds.services[id].is_complete or balance_of(bounds).is_complete(id) for id in service_ids
+    )
 
 
 def _follows_its_preferences(service: ServiceBounds, old: ServiceBounds | None) -> bool:

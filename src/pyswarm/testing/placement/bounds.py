@@ -535,10 +535,6 @@ class Bounds:
             return {}
         return {id: self.headroom.most(demand, [id], {}) for id in demand.nodes}
 
-    def are_complete(self, service_ids: Iterable[str]) -> bool:
-        """Return whether these services have all their tasks in every order."""
-        return all(self.services[id].is_complete for id in service_ids)
-
     def has_one_reason(self, service_id: str) -> bool:
         """Return whether the pending tasks of a service have the same reason in every order."""
         service = self.services[service_id]

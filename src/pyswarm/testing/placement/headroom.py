@@ -124,6 +124,18 @@ class Headroom:
                 return enough
         return best
 
+    def least_on(self, demand: Demand, node_id: str, others: Mapping[Demand, int]) -> int:
+        """Return how many tasks of ``demand`` certainly fit on one node. ``others`` has the most
+        tasks of each competing demand that can be on that node."""
+        resources, spare = self._spare(demand)
+        if node_id not in spare:
+            return 0
+        own, fitting = _amounts(demand.size), UNLIMITED
+        for resource, left in zip(resources, spare[node_id], strict=True):
+            left -= sum(n * _amounts(other.size).get(resource, 0) for other, n in others.items())
+            fitting = min(fitting, left // own[resource] + 1)
+        return max(fitting, 0)
+
     def blockers(self, demand: Demand, sizes: frozenset[Size]) -> tuple[dict[str, int], int]:
         """Return for each node the fewest tasks of these sizes that block it for ``demand``, and
         the sum over all nodes."""

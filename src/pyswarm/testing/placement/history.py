@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from math import inf
 from operator import attrgetter
 
 import attrs
@@ -152,7 +153,7 @@ class Step:
             step._bounds, step._has_bounds = bounds, True
         return bounds
 
-    def other_outcomes(self) -> Iterator[Outcome]:
+    def other_outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
         """Yield the states that the swarm may be in instead, after another order of events.
 
         Raises ``TooManyOrders`` at the end if there may be more.
@@ -174,11 +175,16 @@ class Step:
                 self._search = OrderSearch([origin], actions[first:], self.start)
         previewed_state = state_of(self._restored())
         is_only_outcome = True
-        for outcome in self._search:
+        for outcome in self._search.outcomes(work_max):
             if state_of(outcome.store) != previewed_state:
                 is_only_outcome = False
                 yield outcome
         self._has_one_outcome = is_only_outcome
+
+    @property
+    def search_work(self) -> int:
+        """The work that :meth:`other_outcomes` has done so far."""
+        return self._search.work if self._search is not None else 0
 
     def check_other_orders(
         self, is_proved: Callable[[Bounds], bool], check: Callable[[Outcome], None]

@@ -15,6 +15,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterator, Sequence
 from itertools import groupby
+from math import inf
 
 import attrs
 
@@ -27,6 +28,7 @@ from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Store
+from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
@@ -34,8 +36,9 @@ from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
-"""The number of cases and of previews that the search for a weakest point may spend on showing that
-no smaller set exists. Each limit amounts to some seconds of work."""
+SEARCH_WORK_MAX = 60_000
+"""The cases, the previews, and the work on other orders of events that the search for a weakest
+point may spend on showing that no smaller set exists. Each limit amounts to a few seconds."""
 
 Runs = list[list[str]]
 """A class of nodes with equal properties and tasks, split into runs of nodes that are adjacent in
@@ -70,6 +73,7 @@ class Losses:
         preview = settled.take_preview()
         self._store, self._scheduler = preview.store, preview.scheduler
         self._cases = self._previews = 0
+        self._search_work = 0  # of all searches for other orders together
         self._is_undecided = False  # whether a case had too many orders of events
         self._up = {n.id: n for n in self._store.nodes() if n.state is not NodeState.DOWN}
         self._managers = [node for node in self._store.nodes() if node.role is Role.MANAGER]
@@ -164,7 +168,7 @@ class Losses:
                         yield case, ids, Outcome(self._store)
                     break
                 try:
-                    outcome, is_proved = self._decide_loss(ids)
+                    outcome, is_proved = self._decide_loss(ids, is_limited=is_limited)
                 except TooManyOrders:
                     self._is_undecided = True
                     yield case, ids, None
@@ -174,7 +178,9 @@ class Losses:
                 if outcome is not None:
                     yield case, ids, outcome
 
-    def _decide_loss(self, ids: Collection[str]) -> tuple[Outcome | None, bool]:
+    def _decide_loss(
+        self, ids: Collection[str], *, is_limited: bool
+    ) -> tuple[Outcome | None, bool]:
         """Return an outcome in which a service lacks tasks after the loss of these nodes, or None.
         The second value is whether the bounds prove that no such outcome exists."""
         bounds = self._bounds
@@ -185,16 +191,20 @@ class Losses:
         if self._lacks_tasks(store):
             return Outcome(store), False
         after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
-        if after is not None and after.are_complete(self.services):
+        if after is not None and are_complete(after, self.services):
             return None, True
         if self._ignores_timing or step.is_certain:
             return None, False
-        if self._is_undecided:  # one search that reaches its limit takes long enough
-            raise TooManyOrders
-        outcomes = step.other_outcomes()
-        return next(
-            (outcome for outcome in outcomes if self._lacks_tasks(outcome.store)), None
-        ), False
+        # One search that reaches its limit takes long enough. Later cases get only the first run,
+        # which tries the order that is most likely to fail.
+        work_max = 1 if self._is_undecided else inf
+        if is_limited:
+            work_max = min(work_max, SEARCH_WORK_MAX - self._search_work)
+        try:
+            outcomes = step.other_outcomes(work_max)
+            return next((each for each in outcomes if self._lacks_tasks(each.store)), None), False
+        finally:
+            self._search_work += step.search_work
 
     def _lose(self, ids: Collection[str]) -> Step:
         if not ids:

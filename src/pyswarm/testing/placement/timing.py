@@ -7,7 +7,9 @@ orders can decide where tasks run, and whether they run at all.
 The search branches wherever there is a choice of the events that happen next, alone or together. It
 continues from each state of the swarm only once. It does not branch on events that cannot affect a
 placement. It follows each branch to its end in a shuffled order, and takes the earliest untried
-branch next, so that a bad order is found early.
+branch next, so that a bad order is found early. The first run, and every second one after it, is
+*adversarial*: the nodes with the largest tasks are lost last, when smaller tasks have fragmented
+the free room. Such an order is the most likely to fail, and shuffling rarely finds one.
 
 The number of orders grows exponentially, so the work is limited. A search that reaches its limit
 proves nothing, and ends with :class:`TooManyOrders`.
@@ -22,6 +24,7 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, combinations
+from math import ceil, inf
 
 import attrs
 
@@ -34,6 +37,7 @@ from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.group import queue_time, queued_at
+from pyswarm.scheduler.preemption import Size, size_of
 from pyswarm.scheduler.reservations import holds_room
 from pyswarm.store import Commit, Store, Transaction
 
@@ -44,6 +48,7 @@ count, so that the result does not depend on the machine."""
 SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
 TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
 EVENTS_MAX = 8  # with more events at once, the limit cannot suffice, and the search only samples
+ADVERSARIAL_STEPS = 64  # with more events at once, an adversarial run takes several in each turn
 EVENTS_SHOWN_MAX = 12
 
 
@@ -139,11 +144,7 @@ _Choice = Sequence[_Event]  # events that happen in the same turn
 
 class OrderSearch:
     """The different results of ``actions`` on any of the swarms ``origins``. The swarm comes to
-    rest before each action.
-
-    Iterating computes the results as they are needed, and raises :class:`TooManyOrders` after the
-    last result if the search was incomplete.
-    """
+    rest before each action."""
 
     def __init__(
         self,
@@ -152,12 +153,14 @@ class OrderSearch:
         start: Callable[[Store], Preview],
     ) -> None:
         self.found: list[Outcome] = []
-        self._work = 0
+        self.work: int = 0
+        """The work done so far, in the unit of :data:`WORK_MAX`."""
         self._origins, self._actions, self._start = origins, actions, start
         self._branches: deque[tuple[Store, _Position, Iterator[_Choice]]] = deque(
             (origin.store, _Position(events=origin.events), iter([()])) for origin in origins
         )
         self._is_sampling = False
+        self._is_adversarial = True  # whether this run loses the largest tasks last
         self._seen: set[Hashable] = set()
         self._rng = Rng(0)
 
@@ -166,13 +169,15 @@ class OrderSearch:
         """Whether ``found`` has every result."""
         return not self._branches and not self._is_sampling
 
-    def __iter__(self) -> Iterator[Outcome]:
+    def outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
+        """Compute the results as they are needed. No further run begins after ``work_max``, or
+        after the usual limit. Raises :class:`TooManyOrders` at the end if there may be more."""
         yielded = 0
         while yielded < len(self.found) or not self.is_complete:
             if yielded < len(self.found):
                 yield self.found[yielded]
                 yielded += 1
-            elif self._work < (SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX):
+            elif self.work < min(work_max, SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX):
                 self._try_next_branch()
             else:
                 raise TooManyOrders
@@ -187,17 +192,18 @@ class OrderSearch:
             if (choice := next(choices, None)) is None:
                 return
             self._branches.append((store, attrs.evolve(position), choices))
-        self._work += _size(store)
+        self.work += _size(store)
         preview = self._start(store)
         if choice:
             self._apply_events(preview, position, choice)
         if self._run(preview, position):
             self.found.append(Outcome(preview.store, position.events))
+        self._is_adversarial = not self._is_adversarial
 
     def _run(self, preview: Preview, position: _Position) -> bool:
         """Follow one order to its end. Return False if it meets a state that was seen before."""
         while True:
-            self._work += TURN_WORK
+            self.work += TURN_WORK
             events = self._events(preview, position)
             if len(events) > 1:
                 choice = self._choose(preview, position, events)
@@ -225,10 +231,14 @@ class OrderSearch:
     ) -> _Choice | None:
         """Return the events to follow now, and keep the other choices for later runs."""
         self._rng.shuffle(events)
+        if self._is_adversarial:
+            events.sort(key=partial(_largest_displaced, preview.store))
         self._is_sampling |= len(events) > EVENTS_MAX
         if self._is_sampling:
-            self._work += len(events)
-            return events[: 1 + self._rng.below(-(-len(events) // EVENTS_MAX))]
+            self.work += len(events)
+            if self._is_adversarial:
+                return events[: ceil(len(events) / ADVERSARIAL_STEPS)]
+            return events[: 1 + self._rng.below(ceil(len(events) / EVENTS_MAX))]
         if not self._is_new(preview.store, position):
             return None
         choices = _choices(events)
@@ -237,7 +247,7 @@ class OrderSearch:
         return first
 
     def _is_new(self, store: Store, position: _Position) -> bool:
-        self._work += _size(store)
+        self.work += _size(store)
         known, nodes = len(self._seen), tuple(node.id for node in position.nodes)
         self._seen.add((position.begun, nodes, position.delays, state_of(store)))
         return len(self._seen) > known
@@ -306,6 +316,13 @@ def _can_affect_placement(task: Task, has_rules: bool) -> bool:
     if task.desired_state > TaskState.COMPLETE:
         return has_rules or holds_room(task)
     return task.origin is TaskOrigin.UPDATED or bool(task.takes_over)
+
+
+def _largest_displaced(store: Store, event: _Event) -> tuple[Size, int]:
+    """Return the size of the largest tasks on an event's nodes, and how many there are."""
+    tasks = (task for node in event.nodes for task in store.tasks_of_node(node.id))
+    sizes = Counter(size_of([task]) for task in tasks if _is_wanted(task))
+    return max(sizes.items(), default=(size_of([]), 0))
 
 
 def _has_delay(service: Service) -> bool:
