@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 import inspect
 import os
+import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -70,12 +71,22 @@ def pytest_configure(config: pytest.Config) -> None:
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"
+        compile_unit_tests_meanwhile(config)
     forget_docker_settings()
 
 
+def compile_unit_tests_meanwhile(config: pytest.Config) -> None:
+    """In a new clone, one process compiles all tests while the others wait for it. A second process
+    therefore compiles the unit tests, which the first one reaches last."""
+    unit = Path(__file__).with_name("unit")
+    if "PYTEST_XDIST_WORKER" not in os.environ and not any(unit.glob("*/__pycache__")):
+        command = [sys.executable, "-m", "pytest", "-n0", "--collect-only", str(unit)]
+        config.add_cleanup(subprocess.Popen(command, stdout=subprocess.DEVNULL).wait)
+
+
 def forget_docker_settings() -> None:
-    """Docker's clients take nothing from what the user has set for them. A folder that is not there
-    has no settings, and nobody needs to remove it."""
+    """Hide the user's settings from Docker's clients. Their configuration directory does not
+    exist, so it needs no clean-up."""
     for name in [name for name in os.environ if name.startswith("DOCKER_")]:
         del os.environ[name]
     os.environ["DOCKER_CONFIG"] = str(Path(gettempdir(), f"no-docker-settings-{os.getpid()}"))
@@ -83,7 +94,7 @@ def forget_docker_settings() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Of several processes, the first compiles the tests, and the others read what it has kept."""
+    """Let the first worker compile the tests, while the others wait and then read its cache."""
     if fcntl is None or "PYTEST_XDIST_WORKER" not in os.environ:
         return (yield)
     with open(__file__) as own:
@@ -96,8 +107,8 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_finish() -> None:
-    """The modules and the thousands of tests stay until the end: no collection need look at them
-    again. That saves a tenth of the CPU time."""
+    """Exempt the modules and tests, which live until the end, from garbage collections.
+    That saves a tenth of the CPU time."""
     gc.collect()
     gc.freeze()
 
@@ -114,7 +125,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture(autouse=True)
 def leaves_no_thread() -> Iterator[None]:
-    """What a test starts has ended when it ends: the next one may look."""
+    """Fail a test that leaves one of pyswarm's threads running."""
     before = threading.enumerate()
     yield
     new = [one.name for one in threading.enumerate() if one not in before]

@@ -44,7 +44,7 @@ from tidy.source import (
 SET_UP = "python3 -m venv .venv && .venv/bin/pip install -e"
 README_COMMANDS = [
     f"{SET_UP} . && .venv/bin/python examples/quickstart.py",
-    f"{SET_UP} '.[test]' -c constraints.txt && .venv/bin/pytest",
+    f"{SET_UP} '.[test]' -c constraints.txt --no-compile && .venv/bin/pytest",
 ]
 
 

@@ -10,6 +10,8 @@ import typing
 from importlib import import_module
 from typing import Any
 
+import pytest
+
 import pyswarm
 from pyswarm.exports import defining_module
 from tidy import import_rules
@@ -50,6 +52,7 @@ def test_pickles_name_the_public_module_and_older_ones_still_load() -> None:
     assert pickle.loads(data) == pickle.loads(released) == position
 
 
+@pytest.mark.long
 def test_the_names_of_pyswarm_need_no_extra() -> None:
     code = f"import sys; sys.modules.update(dict.fromkeys({sorted(import_rules.OPTIONAL)}))\n"
     code += "from pyswarm import *; import pydoc; pydoc.render_doc('pyswarm')"

@@ -57,6 +57,7 @@ print(pyswarm.runtime.storage.wal.__name__, HttpRequest.__name__)
     assert python("-c", code) == "pyswarm.runtime.storage.wal HttpRequest\n"
 
 
+@pytest.mark.long
 def test_an_old_path_runs_as_a_command() -> None:
     assert "usage" in python("-m", "pyswarm.testing.raft_sim", "--help")
 

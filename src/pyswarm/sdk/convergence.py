@@ -103,9 +103,9 @@ class Chained(Coroutine[object, object, None]):
     def send(self, value: object, /) -> object:
         return self._call.send(value)
 
-    def throw(self, *exc_info: object) -> object:
+    def throw(self, *problem: object) -> object:
         throw: Callable[..., object] = self._call.throw  # it has several signatures
-        return throw(*exc_info)
+        return throw(*problem)
 
     def close(self) -> None:
         self._call.close()

@@ -178,6 +178,7 @@ def test_importable_parts_run_in_the_child_and_report_to_the_application(caplog,
     assert list(temporary.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_killed_node_is_restarted_with_its_state_and_its_latest_unlock_key(caplog):
     with (
         Cluster.init(own_process=True, autolock=True) as cluster,

@@ -205,6 +205,7 @@ def test_rollback_leaves_nothing_behind() -> None:
     assert len(journal) == 0
 
 
+@pytest.mark.long
 def test_default_pool_can_be_fully_allocated_and_released() -> None:
     pool = AddressPool()
     assert take(pool, 65536)[-1] == "10.255.255.0/24"

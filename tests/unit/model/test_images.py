@@ -87,6 +87,7 @@ REFERENCES = st.builds(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(REFERENCES)
 @example("my_registry.local/app")

@@ -142,6 +142,7 @@ def test_unsynced_writes_lost_in_a_crash_are_replicated_again() -> None:
     cluster.check()
 
 
+@pytest.mark.long
 def test_snapshots_are_split_and_reassembled() -> None:
     cluster = SteppedCluster.formed(1)
     create(cluster, *numbered(0, 500))

@@ -71,6 +71,7 @@ def test_one_turn_creates_addresses_and_places_a_service() -> None:
     assert [port.published_port for port in made.endpoint.ports] == [8080]
 
 
+@pytest.mark.long
 def test_ten_thousand_replicas_take_several_turns_and_the_caller_waits_for_one() -> None:
     cluster = SteppedCluster.formed(1)
     leader = cluster["m1"]

@@ -62,6 +62,7 @@ def test_fleet_follows_restart_policies_scaling_down_and_removal():
     assert zones(web()).lose("n0").restore("n0").plan.counts("web")["n0"] == 0
 
 
+@pytest.mark.long
 def test_fleet_accounts_for_priorities_and_addresses():
     fleet = zones(web(12), p.service("urgent", replicas=0, reserve_cpu=1, priority=5))
     assert fleet.capacity("urgent") == 0

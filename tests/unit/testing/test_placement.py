@@ -172,6 +172,7 @@ def test_invalid_arguments_are_rejected() -> None:
         plan_of("web")
 
 
+@pytest.mark.long
 def test_pytest_plugin_works_without_an_import(tmp_path: Path) -> None:
     """The plugin is found by its entry point; a failing test prints the explanation."""
     (tmp_path / "test_it.py").write_text(

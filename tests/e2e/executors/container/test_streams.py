@@ -164,6 +164,7 @@ async def test_exit_is_detected_when_its_event_is_lost(an_engine: EngineProcess)
         assert (await bench.executor.wait(id)).code == 3
 
 
+@pytest.mark.long
 async def test_task_ends_when_its_container_is_removed_externally(an_engine: EngineProcess) -> None:
     async with ContainerExecutor(an_engine.address) as executor:
         id = await Bench(executor, SHELL).start(SHELL.shell("true"))
