@@ -51,7 +51,8 @@ def test_workload_covers_every_update_state_and_event() -> None:
                     states[status.state] = states.get(status.state, 0) + 1
 
     wanted = {"create-secret", "remove-config", "update-paused", "restart", "node-lost"}
-    for seed in (13, 34, 10, *range(8)):
+    # A rollback pauses in few histories. If a change alters them, the loop finds another such seed.
+    for seed in (56, 10, *range(200)):
         simulation = Simulation(seed, workload="life")
         simulation.world.observers.append(observe)
         simulation.run(45.0)

@@ -164,7 +164,7 @@ class Rollout:
     )
 
     def __init__(self, service: Service, reader: Reader) -> None:
-        self.service = service
+        self.service: Service = service
         self.settings: UpdateConfig = settings(service)
         self.outdated: Outdated = Outdated(service)
         self.busy: dict[Key, None] = {}
