@@ -20,6 +20,7 @@ from contextlib import aclosing
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any, Protocol, TypeAlias
+from urllib.parse import urlsplit
 
 import attrs
 import h11
@@ -366,6 +367,7 @@ class _Connection:
         while True:
             event = self._h11.next_event()
             if type(event) is h11.Request:
+                _check_target(event.target)
                 return event
             if event is not h11.NEED_DATA:
                 return None
@@ -525,3 +527,11 @@ class _Connection:
 
 async def _discard(data: bytes) -> None:
     """Discard the data."""
+
+
+def _check_target(target: bytes) -> None:
+    """Refuse a target that is not a URL, so that no handler has to expect one."""
+    try:
+        urlsplit(target)
+    except ValueError as problem:
+        raise h11.RemoteProtocolError(f"the request target is not a valid URL: {problem}") from None

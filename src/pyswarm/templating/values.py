@@ -102,18 +102,10 @@ def show_nested(value: object) -> str:
 
 
 def show_float(value: float) -> str:
-    """Format a float as Go does: shortest form, with an exponent below 1e-4 and from 1e21 on."""
+    """Format a float as Go does: shortest form, with an exponent below 1e-4 and from 1e6 on."""
     if value != value or abs(value) == float("inf"):
         return {"inf": "+Inf", "-inf": "-Inf"}.get(repr(value), "NaN")
-    digits, _, exponent = f"{value!r}e".partition("e")
-    size = abs(value)
-    if size != 0 and (size < 1e-4 or size >= 1e21):
-        digits, _, exponent = repr(value).partition("e")
-        if not exponent:
-            digits, _, exponent = f"{value:e}".partition("e")
-            digits = digits.rstrip("0").rstrip(".")
-        sign = exponent[0] if exponent[0] in "+-" else "+"
-        return f"{digits.removesuffix('.0')}e{sign}{exponent.lstrip('+-').zfill(2)}"
-    if exponent.rstrip("e"):
-        return f"{value:.0f}"
-    return digits.removesuffix(".0")
+    if value == 0 or 1e-4 <= abs(value) < 1e6:
+        return repr(value).removesuffix(".0")
+    digits = repr(abs(value)).partition("e")[0].replace(".", "").strip("0")
+    return f"{value:.{len(digits) - 1}e}"

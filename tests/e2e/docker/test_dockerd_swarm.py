@@ -34,6 +34,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.sdk import Blocked, Converged
+from pyswarm.sdk.backends.docker.member import DockerMember
 from registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from swarms import free_ports
@@ -120,6 +121,22 @@ async def test_create_scale_and_wait(dockerd: EngineProcess, name: str) -> None:
         await web.remove()
         with pytest.raises(NotFound):
             await web.refresh()
+
+
+async def test_creating_a_network_that_another_client_removes_at_once_raises_not_found(
+    dockerd: EngineProcess, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = DockerMember._send
+
+    async def send_and_remove(self, call):
+        document = await send(self, call)
+        dockerd.ask("DELETE", f"/networks/{document['Id']}")
+        return document
+
+    monkeypatch.setattr(DockerMember, "_send", send_and_remove)
+    async with Cluster.connect(dockerd.address, write=True) as swarm:
+        with pytest.raises(NotFound):
+            await swarm.networks.create(name)
 
 
 async def test_client_works_with_the_api_of_docker_1_12(

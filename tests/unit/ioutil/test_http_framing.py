@@ -199,6 +199,7 @@ def test_client_that_keeps_sending_still_receives_the_error() -> None:
     [
         (b"rubbish\r\n\r\n", 400),
         (b"CONNECT /x HTTP/1.1\r\nHost: h\r\n\r\n", 400),
+        (b"GET //[ HTTP/1.1\r\nHost: h\r\n\r\n", 400),
         (b"\x16\x03\x01\x02\x00\x01", 400),
         (b"GET /x HTTP/1.1\r\n\r\n", 400),
         (b"GET /x HTTP/1.1\r\nHost: h\r\nContent-Length: x\r\n\r\n", 400),

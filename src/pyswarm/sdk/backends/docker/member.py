@@ -363,12 +363,14 @@ class DockerMember(StoreBackend):
         id = call.id or document.get("ID") or document.get("Id", "")
         part = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
         await self.fetch((part,))
-        if call.kind == "network" and not call.id:
-            with trio.move_on_after(SUBNET_S):
-                while not self.store.get("network", id).ipam:
-                    await trio.sleep(RETRY_S / 10)
-                    await self.fetch((part,))
-        return self.store.get(call.kind, id)
+        if call.id or call.kind == "swarm":
+            return self.store.get(call.kind, id)
+        # Another client may remove the new object at once, which then raises ``NotFound``.
+        with trio.move_on_after(SUBNET_S):
+            while call.kind == "network" and not self.store.need("network", id).ipam:
+                await trio.sleep(RETRY_S / 10)
+                await self.fetch((part,))
+        return self.store.need(call.kind, id)
 
     async def _send(self, call: Call) -> Any:
         """Send a call, and retry it if that is safe. An update names the version that it replaces,
