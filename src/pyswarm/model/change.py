@@ -60,7 +60,8 @@ class ChangeForms(TypedDict, total=False):
     """The add and remove options. A single value is accepted in place of a list."""
 
     env_add: Annotated[
-        Environment | str, ListOption("environment variable", "env", _variable, _variable_name)
+        Environment | str,
+        ListOption("environment variable", "env", _variable, _variable_name, accepts_pairs=True),
     ]
     """Environment variables to set."""
     env_rm: Names
@@ -172,7 +173,7 @@ class ChangeForms(TypedDict, total=False):
     """Names of resource limits to remove."""
     generic_resource_add: Annotated[
         Mapping[str, float] | Sequence[str | GenericResource] | str,
-        ListOption("generic resource", "generic", _generic, attrgetter("kind")),
+        ListOption("generic resource", "generic", _generic, attrgetter("kind"), accepts_pairs=True),
     ]
     """Generic resources to reserve, such as ``"gpu=2"``, or ``"gpu=0.25"`` for a share."""
     generic_resource_rm: Names
@@ -242,6 +243,8 @@ def _pair(item: Any) -> tuple[tuple[str, str]]:
     if isinstance(item, str):
         key, _, content = item.partition("=")
         item = (key, content)
+    elif isinstance(item, Mapping):
+        raise TypeError("a mapping is not a pair")  # unpacking it would yield its keys
     key, content = item
     if not isinstance(key, str) or not isinstance(content, str) or not key:
         raise InvalidArgument(f"expected KEY=VALUE, not {item!r}")
@@ -331,13 +334,17 @@ def _target(item: Any) -> Any:
 class ListOption:
     """A list or mapping of a spec whose entries can be added and removed.
 
-    ``keyword`` is the keyword that replaces the whole list, or that replaces the part of the spec
-    which has the list as its ``field``. ``what`` names an entry in error messages. ``parse``
+    ``keyword`` sets the whole list. If ``field`` is given, ``keyword`` sets an enclosing object,
+    and the list is that object's ``field``. ``what`` names an entry in error messages. ``parse``
     converts an argument to entries, ``key`` returns the key of an entry, and ``removed`` returns
     the key that an argument of the remove option names.
 
-    ``is_value`` means that the key is the whole entry, or that an added entry replaces the entry
-    with the same key. Removing and adding the same key is then always a contradiction.
+    With ``is_value``, removing and adding the same key is always an error. Without it, this is an
+    error only if the entry would not change. With ``replaces``, an added entry replaces the entry
+    that has the same key.
+
+    ``is_mapping`` means that the spec stores a mapping. ``accepts_pairs`` means that it stores a
+    list, whose entries the caller may give as a mapping of keys to values.
     """
 
     what: str
@@ -349,6 +356,7 @@ class ListOption:
     is_value: bool = True
     is_mapping: bool = False
     replaces: bool = True
+    accepts_pairs: bool = False
 
     @property
     def path(self) -> Path:
@@ -424,7 +432,10 @@ def apply_forms(
     for name in dict.fromkeys(_name(key) for key in forms):
         form = LIST_OPTIONS[name]
         removed = [form.removal_key(item) for item in _items(forms.get(f"{name}_rm", ()))]
-        items = tuple(_items(forms.get(f"{name}_add", ())))
+        argument = forms.get(f"{name}_add", ())
+        if isinstance(argument, Mapping) and (form.is_mapping or form.accepts_pairs):
+            argument = argument.items()
+        items = _items(argument)
         if name == "publish":
             check_port_count(items)
         added = [entry for item in items for entry in form.entries(item)]
@@ -452,9 +463,9 @@ def _name(key: str) -> str:
 
 
 def _items(content: Any) -> list[Any]:
-    """Return the argument as a list: the pairs of a mapping, or a single string or object."""
+    """Return the argument as a list. A mapping is a single item, such as a secret's reference."""
     if isinstance(content, Mapping):
-        return [content] if "source" in content or "name" in content else list(content.items())
+        return [content] if content else []
     if isinstance(content, (str, bytes, int)) or not isinstance(content, Iterable):
         return [content]
     return list(content)

@@ -4,7 +4,8 @@ Each limit lies far above real use. It turns a typo or a runaway program into a 
 ``InvalidArgument``, instead of a manager that runs out of memory or stalls.
 
 Limits apply to requests only, never to stored data. An object that an earlier release stored above
-a limit can still be updated, as long as the update does not move it further above that limit.
+a limit can still be updated, as long as the update does not move it further above that limit. The
+exception is the size of a spec, which may grow, since nearly every update changes it.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ REQUEST_BYTES = Limit("bytes in one request", 7 * MIB, "make the change in sever
 """Applies to the request and to what it writes. A request is part of one log entry of 8 MiB."""
 
 STEPS = Limit("steps in one request", 20_000, "split the stack into several stacks")
-"""Other requests wait while the steps of one request are decided."""
+"""A step is one operation of an atomic batch, such as a stack deployment. Other requests wait while
+the steps of one request are decided."""
 
 OBJECT_BYTES = Limit("bytes in the spec of an object", MIB, "keep large data outside the swarm")
 """Every manager keeps every object in memory, and each update writes the whole spec to the log."""
@@ -103,12 +105,12 @@ PLATFORMS = Limit("platforms", 1024)
 
 # Every task stores its own copy of these.
 ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
+LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
+
 OUTPUT_BYTES_MAX = 16 * MIB
 """The result of a ``run`` or ``call`` keeps at most this many bytes from the end of each stream."""
 
 KEEP_OUTPUT = "pyswarm.keep-output"  # the label that marks the service of a ``run`` or ``call``
-
-LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
 
 LOCKS = Limit("holders and waiters of locks", 100_000, "use fewer locks at the same time")
 """Each holder or waiter writes to the log four times per ``ttl``."""

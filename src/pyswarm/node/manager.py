@@ -589,6 +589,8 @@ class Manager:
     def close(self) -> None:
         """Resign, and fail all requests and reads that still wait for this member."""
         self.resign("the node is stopping")
+        if self._new_read is not None:
+            self._reads[object()], self._new_read = self._new_read, None
         for number in list(self._reads):
             self._end_read(number, Unavailable("the node is stopping"))
         assert not self._reads

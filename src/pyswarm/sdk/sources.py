@@ -94,13 +94,14 @@ def with_host_paths(arguments: T) -> T:
         if mounts != arguments.task.container.mounts:
             result = with_container(arguments, mounts=mounts)
     elif isinstance(arguments, Mapping):
+        given: Mapping[str, Any] = arguments
+        if isinstance(single := given.get("mount_add"), (str, Mount)):
+            given = {**given, "mount_add": [single]}
         mount_lists = {
-            key: arguments[key]
-            for key in MOUNT_KEYWORDS
-            if isinstance(arguments.get(key), (list, tuple))
+            key: given[key] for key in MOUNT_KEYWORDS if isinstance(given.get(key), (list, tuple))
         }
         result = {
-            **arguments,
+            **given,
             **{key: [*map(_with_absolute_source, values)] for key, values in mount_lists.items()},
         }
     return result  # type: ignore[no-any-return]

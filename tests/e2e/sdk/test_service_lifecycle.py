@@ -55,6 +55,29 @@ async def settled(service: Any) -> None:
 # -- updates
 
 
+async def test_labels_and_variables_may_be_called_name_or_source() -> None:
+    pairs = {"name": "web", "source": "git"}
+    async with one_node() as cluster:
+        await cluster.secrets.create("key", b"x")
+        web = await cluster.services.create("web", image="sleeper", replicas=0)
+        await web.update(
+            label_add=pairs,
+            container_label_add=pairs,
+            env_add=pairs,
+            generic_resource_add={"source": 1},
+            secret_add={"source": "key", "target": "key.pem"},
+        )
+        container = web.spec.task.container
+        assert web.spec.labels == container.labels == pairs
+        assert container.env == ("name=web", "source=git")
+        assert [one.kind for one in web.spec.task.resources.reservations.generic] == ["source"]
+        assert [(one.secret_name, one.target) for one in container.secrets] == [("key", "key.pem")]
+        await web.update(secret_rm={"name": "key"}, config_add={})
+        assert web.spec.task.container.secrets == ()
+        with pytest.raises(InvalidArgument, match="invalid label: dict"):
+            await web.update(label_add=[{"key": "tier", "value": "front"}])
+
+
 async def test_add_and_remove_keywords_change_only_the_named_fields() -> None:
     async with one_node() as cluster:
         net = await cluster.networks.create("back")

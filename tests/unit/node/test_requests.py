@@ -270,3 +270,11 @@ def test_reads_that_arrive_together_share_one_read_index(name: str) -> None:
     assert not cluster[name].replies.keys() & tokens
     cluster.pump()
     assert [cluster[name].replies[token] for token in tokens] == [(None, None)] * 10
+
+
+def test_closing_a_manager_fails_a_read_that_has_not_begun() -> None:
+    cluster = SteppedCluster.formed(1)
+    manager, errors = cluster["m1"].node.manager, []
+    manager.read(errors.append, cluster.now)
+    manager.close()
+    assert [type(error) for error in errors] == [Unavailable]

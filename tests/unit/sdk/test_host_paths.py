@@ -34,6 +34,9 @@ async def check(cluster: Cluster, here: Path) -> None:
     assert sources(web) == found
     await web.update(mount_add=["../h:/h"])
     assert sources(web) == [*found, f"{here.parent}/h"]
+    for single in ("./j:/j", Mount("/k", "k", type=MountType.BIND)):
+        await web.update(mount_add=single)
+    assert sources(web)[-2:] == [f"{here}/j", f"{here}/k"]
     spec = service_spec("web", image="sleeper", replicas=0, mounts=[".:/all"])
     assert sources(await cluster.services.apply(spec)) == [str(here)]
     await web.refresh()

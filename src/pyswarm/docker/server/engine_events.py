@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
+from decimal import Decimal
 from typing import Any
 
 import trio
@@ -25,8 +26,10 @@ async def engine_events(
 
     The stream outlasts a restart of the engine. After a reconnection it asks for the events since
     the time of the last event, and skips duplicates, which it recognises by their content.
+    ``since`` must be a Unix time in seconds, which may have a fraction.
     """
-    parameters, began = dict(query), 0 if "since" in query else time.time_ns()
+    parameters = dict(query)
+    began = int(Decimal(query["since"]) * 1_000_000_000) if "since" in query else time.time_ns()
     resumed_at, last = 0, began
     seen: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
     while True:

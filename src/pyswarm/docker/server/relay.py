@@ -16,7 +16,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 import attrs
 import h11
@@ -185,7 +185,10 @@ class EngineRelay:
                     await merged.put(data)
 
         async def engine() -> None:
-            events = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
+            # The swarm's handler has validated the first value of each parameter, so use that.
+            query = parse_qs(urlsplit(target).query, keep_blank_values=True)
+            first_values = {name: values[0] for name, values in query.items() if values[0]}
+            events = engine_events(self._client, first_values)
             async with aclosing(events):
                 async for event in events:
                     if (rewritten := await self._combined.views.event(event)) is not None:
