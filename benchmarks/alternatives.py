@@ -26,7 +26,7 @@ from overlay import BALANCERS, HOSTS, PORT, TASKS, hosts, round_trips, rules, vi
 from pyswarm.dataplane.overlay import namespaces
 from pyswarm.network.overlay import (
     INNER_PORT,
-    Balance,
+    LoadBalancingRule,
     Neighbour,
     OwnAddress,
     Peer,
@@ -97,7 +97,7 @@ def virtual_ips(services: int) -> Iterator[Row]:
         last = vip(services - 1)
         yield measure_path("without a virtual IP", (client, server, TASKS[1]))
         yield measure_path("nftables", (client, server, last))
-    plain = [one for one in rules(0, services) if not isinstance(one, Balance)]
+    plain = [one for one in rules(0, services) if not isinstance(one, LoadBalancingRule)]
     with hosts(plain, rules(1, 0)) as (tasks, [(thread, _), _], _):
         client, server = (tasks[one] for one in TASKS)
         thread.submit(run, "ipvsadm --clear").result()  # makes the kernel load the module

@@ -32,7 +32,7 @@ from pyroute2 import IPRoute
 from pyswarm.dataplane.overlay import namespaces
 from pyswarm.dataplane.overlay.fabric import SETTINGS
 from pyswarm.dataplane.overlay.kernel import Kernel
-from pyswarm.network.overlay import Balance, Neighbour, OwnAddress, Rule, Segment, mac_of
+from pyswarm.network.overlay import LoadBalancingRule, Neighbour, OwnAddress, Rule, Segment, mac_of
 
 HOSTS = ("192.168.7.1", "192.168.7.2")
 TASKS = ("10.0.0.11", "10.0.0.12")
@@ -61,7 +61,7 @@ def rules(own: int, services: int) -> list[Rule]:
         found.append(Neighbour("net", mac_of(address), (address,), HOSTS[other], 4789))
     for number in range(services):
         found.append(OwnAddress("net", f"{vip(number)}/32"))
-        found.append(Balance("net", vip(number), (TASKS[1],)))
+        found.append(LoadBalancingRule("net", vip(number), (TASKS[1],)))
     return found
 
 
@@ -190,8 +190,8 @@ def take_turns(folder: Path, seconds: float, rounds: int, services: int) -> list
                 found[way].append((rate, bulk))
         changes = []
         for number in range(20):
-            old = Balance("net", vip(number), (TASKS[1],))
-            new = Balance("net", vip(number), (NEAR, TASKS[1]))
+            old = LoadBalancingRule("net", vip(number), (TASKS[1],))
+            new = LoadBalancingRule("net", vip(number), (NEAR, TASKS[1]))
             began = time.perf_counter()
             thread.submit(kernel.apply, [old], [new]).result()
             changes.append(time.perf_counter() - began)

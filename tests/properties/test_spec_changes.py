@@ -9,7 +9,7 @@ from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import Healthcheck, ServiceSpec, parse_duration, service_spec
-from pyswarm.model.change import ChangeForms, apply_forms, split_forms
+from pyswarm.model.change import ListEdits, apply_list_edits, split_list_edits
 from pyswarm.model.parse import parse_healthcheck, parse_reference
 
 FEW = settings(max_examples=60, deadline=None)
@@ -31,15 +31,15 @@ def test_environment_and_label_changes_behave_like_a_dict(
     spec = service_spec("s", env=before, labels=before)
     possible = removed <= set(before) and not removed & set(added)
     after = {key: before[key] for key in before if key not in removed} | added
-    forms: dict[str, Any] = {
+    edits: dict[str, Any] = {
         "env_rm": sorted(removed), "env_add": added,
         "label_rm": sorted(removed), "label_add": added,
     }  # fmt: skip
     if not possible:
         with pytest.raises(SwarmError):
-            apply_forms(spec, forms)
+            apply_list_edits(spec, edits)
         return
-    changed = apply_forms(spec, forms)
+    changed = apply_list_edits(spec, edits)
     assert variables(changed) == after
     assert dict(changed.labels) == after
     assert list(variables(changed))[: len(before.keys() - removed)] == [
@@ -55,9 +55,9 @@ def test_string_list_changes_behave_like_an_ordered_set(
     spec = service_spec("s", constraints=before)
     if not removed <= set(before) or removed & set(added):
         with pytest.raises(SwarmError):
-            apply_forms(spec, {"constraint_rm": sorted(removed), "constraint_add": added})
+            apply_list_edits(spec, {"constraint_rm": sorted(removed), "constraint_add": added})
         return
-    changed = apply_forms(spec, {"constraint_rm": sorted(removed), "constraint_add": added})
+    changed = apply_list_edits(spec, {"constraint_rm": sorted(removed), "constraint_add": added})
     kept = [text for text in before if text not in removed]
     assert list(changed.task.placement.constraints) == kept + [t for t in added if t not in kept]
 
@@ -69,7 +69,7 @@ def test_adding_then_removing_restores_the_spec(
 ) -> None:
     new = {key: text for key, text in added.items() if key not in before}
     spec = service_spec("s", env=before)
-    assert apply_forms(apply_forms(spec, {"env_add": new}), {"env_rm": list(new)}) == spec
+    assert apply_list_edits(apply_list_edits(spec, {"env_add": new}), {"env_rm": list(new)}) == spec
 
 
 ANYTHING = st.recursive(
@@ -81,11 +81,11 @@ ANYTHING = st.recursive(
 
 @pytest.mark.long
 @settings(max_examples=250, deadline=None)
-@given(st.dictionaries(st.sampled_from(sorted(ChangeForms.__annotations__)), ANYTHING, max_size=2))
-def test_invalid_changes_raise_typed_errors(forms: dict[str, Any]) -> None:
+@given(st.dictionaries(st.sampled_from(sorted(ListEdits.__annotations__)), ANYTHING, max_size=2))
+def test_invalid_changes_raise_typed_errors(edits: dict[str, Any]) -> None:
     spec = service_spec("s", env={"a": "1"}, ports=[80], mounts=["a:/a"])
     try:
-        changed = apply_forms(spec, split_forms(forms)[1])
+        changed = apply_list_edits(spec, split_list_edits(edits)[1])
     except SwarmError:
         return
     assert isinstance(changed, ServiceSpec)

@@ -29,7 +29,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.exports import defining_module
 from pyswarm.model import ContainerSpec, Healthcheck, ServiceOptions, ServiceSpec, service_spec
 from pyswarm.model.build import KEYWORDS, Duration, Size
-from pyswarm.model.change import LIST_OPTIONS, ChangeForms, apply_forms, split_forms
+from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
 from pyswarm.model.parse import parse_duration, parse_healthcheck
 from pyswarm.model.spec_paths import value_at
 
@@ -112,16 +112,16 @@ def _settings(hint: object) -> dict[str, Any] | None:
 
 
 def _list_flags(is_update: bool) -> Iterator[click.Option]:
-    for keyword in ChangeForms.__annotations__:
+    for keyword in ListEdits.__annotations__:
         name, _, action = keyword.rpartition("_")
         if is_update:
-            flag, text = keyword, _docstrings(ChangeForms).get(keyword, "")
+            flag, text = keyword, _docstrings(ListEdits).get(keyword, "")
         elif action == "add":
-            form = LIST_OPTIONS[name]
-            is_dns = form.keyword == "dns"
+            option = LIST_OPTIONS[name]
+            is_dns = option.keyword == "dns"
             flag = name
-            text = _docstrings(ChangeForms if is_dns else ServiceOptions).get(
-                keyword if is_dns else form.keyword, ""
+            text = _docstrings(ListEdits if is_dns else ServiceOptions).get(
+                keyword if is_dns else option.keyword, ""
             )
         else:
             continue
@@ -210,12 +210,12 @@ def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) 
 
 def options_of(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keywords of a new service for the flags that were given."""
-    options, forms = split_forms(changes_of(values))
-    spec: ServiceSpec = apply_forms(service_spec("new"), forms)
-    for keyword in forms:
-        form = LIST_OPTIONS[keyword.removesuffix("_add")]
-        path = form.path[:-1] if form.keyword == "dns" else form.path
-        options[form.keyword] = value_at(spec, path)
+    options, edits = split_list_edits(changes_of(values))
+    spec: ServiceSpec = apply_list_edits(service_spec("new"), edits)
+    for keyword in edits:
+        option = LIST_OPTIONS[keyword.removesuffix("_add")]
+        path = option.path[:-1] if option.keyword == "dns" else option.path
+        options[option.keyword] = value_at(spec, path)
     return options
 
 

@@ -16,7 +16,7 @@ from pyswarm.compose.mounts import BaseDirectories
 from pyswarm.compose.normalize import normalize, without_dropped_keys
 from pyswarm.compose.order import start_dependencies
 from pyswarm.compose.resources import SharedResource
-from pyswarm.compose.rules import Rules, constraint_errors, refusals
+from pyswarm.compose.rules import Rules, constraint_errors, violations
 from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, PREDEFINED_NETWORKS
 from pyswarm.compose.specs import Origin, StackContext, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
@@ -105,7 +105,7 @@ def _apply_rules(rules: Rules, stack: Stack, project: ProjectFiles) -> None:
             for error in constraint_errors(texts, origins[key], rules):
                 project.notes.mistake(error)
     full = {f"{stack.name}_{key}": origin for key, origin in origins.items()}
-    for error in refusals(stack, rules, full):
+    for error in violations(stack, rules, full):
         project.notes.mistake(error)
 
 

@@ -37,14 +37,15 @@ KEYS: dict[str, tuple[str, ...]] = {
     "ports": ("ports",),
     "labels": ("deploy", "labels"),
 }
-"""The file's keys for the parts of a service that rules concern."""
+"""Maps each part of a service spec that a rule can report to its key path in the stack file."""
 
 
 @exported_by("pyswarm.compose")
 @attrs.frozen
 class Rules:
-    """A swarm's rules. ``constraint`` and ``payload`` raise ``InvalidArgument``; ``service``
-    returns an error for each rule that a spec breaks, with the part that it concerns."""
+    """The swarm's validation functions. ``constraint`` validates a placement constraint, and
+    ``payload`` a secret or config; both raise ``InvalidArgument``. ``service`` returns a pair (part
+    of the spec, error) for each rule that a spec breaks."""
 
     constraint: Callable[[str], object]
     service: Callable[[ServiceSpec], Iterable[tuple[str, InvalidArgument]]]
@@ -53,18 +54,18 @@ class Rules:
 
 def check_stack(stack: Stack, rules: Rules) -> None:
     """Check a stack that was loaded without ``rules``. Raises all violations as one error."""
-    notes = Diagnostics({})
+    diagnostics = Diagnostics({})
     origins = {
         name: Origin((entry,))
         for (kind, name), entry in stack.places.items()
         if kind == "service" and isinstance(entry, Entry)
     }
-    for error in refusals(stack, rules, origins):
-        notes.mistake(error)
-    notes.check(stack.files)
+    for error in violations(stack, rules, origins):
+        diagnostics.mistake(error)
+    diagnostics.check(stack.files)
 
 
-def refusals(
+def violations(
     stack: Stack, rules: Rules, origins: Mapping[str, Origin]
 ) -> Iterator[InvalidArgument]:
     """Yield an error, with its location, for each violation of ``rules``. ``origins`` has the
@@ -76,7 +77,7 @@ def refusals(
         origin = origins[name]
         yield from constraint_errors(spec.task.placement.constraints, origin, rules)
         for part, error in rules.service(spec):
-            yield _with_place(origin.find(*KEYS.get(part, ())), error)
+            yield _with_location(origin.find(*KEYS.get(part, ())), error)
         for port in spec.endpoint.ports if spec.endpoint is not None else ():
             if not port.published_port or port.publish_mode is not PublishMode.INGRESS:
                 continue
@@ -97,7 +98,7 @@ def _payload_errors(
             rules.payload(kind, spec, data.get(name))
         except InvalidArgument as error:
             if entry is not None:
-                yield _with_place(entry, error)
+                yield _with_location(entry, error)
 
 
 def constraint_errors(
@@ -108,7 +109,7 @@ def constraint_errors(
         try:
             rules.constraint(text)
         except InvalidArgument as error:
-            yield _with_place(_item(origin, text), error)
+            yield _with_location(_item(origin, text), error)
 
 
 def _item(origin: Origin, text: str) -> Entry:
@@ -123,7 +124,7 @@ def _item(origin: Origin, text: str) -> Entry:
     return origin.find(*CONSTRAINTS)
 
 
-def _with_place(entry: Any, error: InvalidArgument) -> InvalidArgument:
+def _with_location(entry: Any, error: InvalidArgument) -> InvalidArgument:
     """Return the error with the location of ``entry``, and with the hint's last line, which says
     what to do."""
     located: InvalidArgument = entry.refuse(error.message, error.hint.rpartition("\n")[2])

@@ -140,8 +140,8 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
 
 
 def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackContext) -> None:
-    """Collect the references to undefined objects of a service that gets no spec because it has
-    other mistakes."""
+    """Report an invalid image and undefined references for a service whose other errors prevent
+    building its spec."""
     if "image" in raw:
         _image(raw["image"], origin)
     _attachments(key, raw, shared, origin.find())

@@ -12,10 +12,11 @@ False for unhealthy (or an exit code); an exception is unhealthy, with the trace
 log.
 
 In an asyncio application, async functions run in the application's own loop. Otherwise they are
-trio functions and share a second trio loop in a thread, so that a function that blocks does not
-cost the node its heartbeats. Each plain function gets a thread, and learns from ``task.wait_stop``
-that it should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop, as does
-a loop with a simulated clock, because another thread would run in real time.
+trio functions and share a second trio loop in a thread, so that a blocking function cannot delay
+the node's heartbeats. Each synchronous function runs in its own thread, and calls
+``task.wait_stop`` to find out when to return. Under trio with ``own_thread=False``, both async and
+synchronous functions run in the node's loop. The same applies with a simulated clock, because
+another thread would run in real time.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ LOG_LINES_MAX = 10_000
 LOG_BYTES_MAX = 1024 * 1024  # bytes of a task's lines that are kept
 
 CANCELLED = Exited(143, "")
-"""The exit of a cancelled function, as of a process that SIGTERM ended."""
+"""The exit status of a cancelled function: 143, the same as for a process killed by SIGTERM."""
 
 
 class TaskLog:

@@ -13,7 +13,7 @@ from pyswarm.dispatch.network_table import NetworkTable, without_prefix
 from pyswarm.invariants.state import Violation
 from pyswarm.model import Node, PublishMode
 from pyswarm.network import NetworksView, TrafficView, data_plane, overlay_rules
-from pyswarm.network.overlay import Balance, Rule
+from pyswarm.network.overlay import LoadBalancingRule, Rule
 from pyswarm.network.topology import Subject
 from pyswarm.store import Store
 
@@ -103,7 +103,7 @@ def _network_differences(
     ):
         yield Violation("networks", f"{node.hostname} has {difference}")
     for (network_id, kind, id), subject_rules in rules.items():
-        balances = [rule for rule in subject_rules if isinstance(rule, Balance)]
+        balances = [rule for rule in subject_rules if isinstance(rule, LoadBalancingRule)]
         tasks = store.tasks_of_service(id) if kind == "service" else ()
         serving = sorted(
             [

@@ -222,10 +222,9 @@ def system_addresses(version: int = 4) -> list[tuple[str, str]]:
     """Return (interface, address of IP ``version``) for each address of this system, in order of
     preference.
 
-    As in Docker, hardware devices come before software devices (mostly bridges to containers),
-    which count only if no device has an address: a container's own interface is a software device.
-    The bridges of container engines and the gateways of nodes come last: they lead to no other
-    host.
+    As in Docker, virtual interfaces (mostly bridges to containers) are used only if no physical
+    interface has an address, as is the case inside a container. The bridges of container engines
+    and the gateways of nodes come last: they lead to no other host.
     """
     up = [interface for interface in interfaces() if interface.is_up and not interface.is_loopback]
     up = [interface for interface in up if interface.usable(version)]

@@ -1,11 +1,11 @@
 """Changes a service's spec by keywords: ``update(image="v2", env_add={"A": "1"})``.
 
-The keywords of a new service replace their fields, and everything else stays. In addition, Docker's
-add and remove options (``env_add``, ``publish_rm``) change single entries of a list or mapping.
-Entries are identified by a *key*: the name of a variable, the target of a mount, the published
-port. Adding an entry whose key exists replaces the old entry, in the lists where Docker does so
-too. Removals are applied first, so one update can rotate a secret: ``secret_rm=["key"]``,
-``secret_add=[{"source": "key_v2", "target": "key"}]``.
+Each keyword that ``services.create`` accepts replaces the corresponding field. Other fields are
+unchanged. In addition, Docker's add and remove options (``env_add``, ``publish_rm``) change single
+entries of a list or mapping. Entries are identified by a *key*: the name of a variable, the target
+of a mount, the published port. Adding an entry whose key exists replaces the old entry, in the
+lists where Docker does so too. Removals are applied first, so one update can rotate a secret:
+``secret_rm=["key"]``, ``secret_add=[{"source": "key_v2", "target": "key"}]``.
 
 Contradictions are rejected before anything changes: an entry both removed and added unchanged, a
 duplicate, a list given both as a whole and by these options, or the removal of a missing entry.
@@ -56,7 +56,7 @@ Preferences: TypeAlias = Sequence[str | Preference] | str | Preference
 Ports: TypeAlias = Sequence[int | str | PortConfig] | int | str | PortConfig
 
 
-class ChangeForms(TypedDict, total=False):
+class ListEdits(TypedDict, total=False):
     """The add and remove options. A single value is accepted in place of a list."""
 
     env_add: Annotated[
@@ -181,7 +181,7 @@ class ChangeForms(TypedDict, total=False):
 
 
 @exported_by("pyswarm.model")
-class ServiceChanges(ServiceOptions, ChangeForms, total=False):
+class ServiceChanges(ServiceOptions, ListEdits, total=False):
     """The keywords of ``service.update``: the keywords of a new service, the add and remove
     options, and short names for the settings of the rolling update."""
 
@@ -219,12 +219,12 @@ def changed(
     for key in changes:
         if key not in ServiceChanges.__annotations__:
             raise unknown_keyword("update", key, ServiceChanges.__annotations__)
-    plain, forms = split_forms(changes)
+    plain, edits = split_list_edits(changes)
     force = plain.pop("force", False)
     if not isinstance(force, bool):
         raise InvalidArgument(f"force must be True or False, not {force!r}")
     options = {key if key in KEYWORDS else f"update_{key}": plain[key] for key in plain}
-    spec = with_options(apply_forms(spec, forms, network_id=network_id), options)
+    spec = with_options(apply_list_edits(spec, edits, network_id=network_id), options)
     if force:
         spec = with_options(spec, {"force_update": spec.task.force_update + 1})
     return spec
@@ -395,31 +395,30 @@ def _references(kind: str, parse: Callable[[Any], object]) -> ListOption:
 
 LIST_OPTIONS: dict[str, ListOption] = {
     name.removesuffix("_add"): hint.__metadata__[0]
-    for name, hint in get_type_hints(ChangeForms, include_extras=True).items()
+    for name, hint in get_type_hints(ListEdits, include_extras=True).items()
     if name.endswith("_add")
 }
 """The options by their names without ``_add`` and ``_rm``."""
 
 
-def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Separate the keywords that replace a value from the *forms*, which are the add and remove
-    options.
+def split_list_edits(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Separate the keywords that replace a value from the add and remove options.
 
     Raises :class:`InvalidArgument` if both are given for one list."""
-    forms = {key: content for key, content in options.items() if key in ChangeForms.__annotations__}
-    plain = {key: content for key, content in options.items() if key not in forms}
-    for key in forms:
+    edits = {key: content for key, content in options.items() if key in ListEdits.__annotations__}
+    plain = {key: content for key, content in options.items() if key not in edits}
+    for key in edits:
         whole_keyword = LIST_OPTIONS[_name(key)].keyword
         if whole_keyword in plain:
             raise InvalidArgument(
                 f"{whole_keyword} and {key} contradict each other",
                 hint="pass either the whole list, or the entries to add and remove",
             )
-    return plain, forms
+    return plain, edits
 
 
-def apply_forms(
-    spec: ServiceSpec, forms: Mapping[str, Any], *, network_id: Callable[[str], str] = _identity
+def apply_list_edits(
+    spec: ServiceSpec, edits: Mapping[str, Any], *, network_id: Callable[[str], str] = _identity
 ) -> ServiceSpec:
     """Return ``spec`` with entries removed and added.
 
@@ -429,33 +428,33 @@ def apply_forms(
         InvalidArgument: a value is invalid, or two options contradict each other.
         NotFound: an entry to remove does not exist.
     """
-    for name in dict.fromkeys(_name(key) for key in forms):
-        form = LIST_OPTIONS[name]
-        removed = [form.removal_key(item) for item in _items(forms.get(f"{name}_rm", ()))]
-        argument = forms.get(f"{name}_add", ())
-        if isinstance(argument, Mapping) and (form.is_mapping or form.accepts_pairs):
+    for name in dict.fromkeys(_name(key) for key in edits):
+        option = LIST_OPTIONS[name]
+        removed = [option.removal_key(item) for item in _items(edits.get(f"{name}_rm", ()))]
+        argument = edits.get(f"{name}_add", ())
+        if isinstance(argument, Mapping) and (option.is_mapping or option.accepts_pairs):
             argument = argument.items()
         items = _items(argument)
         if name == "publish":
             check_port_count(items)
-        added = [entry for item in items for entry in form.entries(item)]
+        added = [entry for item in items for entry in option.entries(item)]
         if name == "network":
             # A network that is not attached keeps the name that the caller used, so that the error
             # message shows that name.
-            attached = {form.key(entry) for entry in _current_entries(spec, form)}
+            attached = {option.key(entry) for entry in _current_entries(spec, option)}
             removed = [
                 network_id(target) if network_id(target) in attached else target
                 for target in removed
             ]
             added = [attrs.evolve(entry, target=network_id(entry.target)) for entry in added]
-        spec = _apply_option(spec, form, removed, added)
+        spec = _apply_option(spec, option, removed, added)
     return spec
 
 
-def form_networks(forms: Mapping[str, Any]) -> tuple[str, ...]:
+def edited_networks(edits: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names or ids of the networks in ``network_add`` and ``network_rm``."""
     keys = ("network_add", "network_rm")
-    return tuple(network(item).target for key in keys for item in _items(forms.get(key, ())))
+    return tuple(network(item).target for key in keys for item in _items(edits.get(key, ())))
 
 
 def _name(key: str) -> str:
@@ -472,50 +471,50 @@ def _items(content: Any) -> list[Any]:
 
 
 def _apply_option(
-    spec: ServiceSpec, form: ListOption, removed: list[Any], added: list[Any]
+    spec: ServiceSpec, option: ListOption, removed: list[Any], added: list[Any]
 ) -> ServiceSpec:
-    present = _current_entries(spec, form)
-    _check(spec, form, present, removed, added)
+    present = _current_entries(spec, option)
+    _check(spec, option, present, removed, added)
     removed_keys = dict.fromkeys(removed)
-    kept = [item for item in present if form.key(item) not in removed_keys]
+    kept = [item for item in present if option.key(item) not in removed_keys]
     for item in added:
-        key = form.key(item)
-        position = next((i for i, entry in enumerate(kept) if form.key(entry) == key), None)
+        key = option.key(item)
+        position = next((i for i, entry in enumerate(kept) if option.key(entry) == key), None)
         if item in kept:
             continue
-        if position is not None and form.replaces:
+        if position is not None and option.replaces:
             kept[position] = item
         else:
             kept.append(item)
-    content = dict(kept) if form.is_mapping else tuple(kept)
-    return with_values(spec, {form.path: content})
+    content = dict(kept) if option.is_mapping else tuple(kept)
+    return with_values(spec, {option.path: content})
 
 
 def _check(
-    spec: ServiceSpec, form: ListOption, present: list[Any], removed: list[Any], added: list[Any]
+    spec: ServiceSpec, option: ListOption, present: list[Any], removed: list[Any], added: list[Any]
 ) -> None:
     """Refuse contradictions before anything is changed."""
-    keys = dict.fromkeys(form.key(item) for item in present)
+    keys = dict.fromkeys(option.key(item) for item in present)
     for key in removed:
         if key not in keys:
-            raise NotFound(f"service {spec.name} has no {form.what} {_format_key(key)}")
+            raise NotFound(f"service {spec.name} has no {option.what} {_format_key(key)}")
         if removed.count(key) > 1:
-            raise InvalidArgument(f"{form.what} {_format_key(key)} is removed twice")
+            raise InvalidArgument(f"{option.what} {_format_key(key)} is removed twice")
     removed_keys = dict.fromkeys(removed)
     seen: list[Any] = []
     for item in added:
-        key = form.key(item)
-        if item in seen or (form.replaces and key in map(form.key, seen)):
-            raise InvalidArgument(f"{form.what} {_format_key(key)} is added twice")
+        key = option.key(item)
+        if item in seen or (option.replaces and key in map(option.key, seen)):
+            raise InvalidArgument(f"{option.what} {_format_key(key)} is added twice")
         if key in removed_keys and (
-            form.is_value or item in present or _is_same_reference(item, key, present)
+            option.is_value or item in present or _is_same_reference(item, key, present)
         ):
             raise InvalidArgument(
-                f"{form.what} {_format_key(key)} is both removed and added",
+                f"{option.what} {_format_key(key)} is both removed and added",
                 hint="to change it, only add it; to rotate a secret, add one with a different name",
             )
         seen.append(item)
-    if form.what == "network":
+    if option.what == "network":
         for item in added:
             if item.target in keys and item.target not in removed_keys:
                 raise InvalidArgument(f"service is already attached to network {item.target}")
@@ -535,11 +534,11 @@ def _normalized_reference(ref: Any, name: str) -> Any:
     )
 
 
-def _current_entries(spec: ServiceSpec, form: ListOption) -> list[Any]:
-    if "container" in form.path and spec.task.container is None:
+def _current_entries(spec: ServiceSpec, option: ListOption) -> list[Any]:
+    if "container" in option.path and spec.task.container is None:
         raise InvalidArgument(f"service {spec.name} has no containers to change")
-    content = value_at(spec, form.path) or {}
-    return list(content.items() if form.is_mapping else content)
+    content = value_at(spec, option.path) or {}
+    return list(content.items() if option.is_mapping else content)
 
 
 def _format_key(key: Any) -> str:

@@ -1,4 +1,4 @@
-"""Rules, as plain values, for the kernel of a node with overlay networking.
+"""Computes a node's kernel configuration for overlay networks, as plain values (*rules*).
 
 ``overlay_rules(view, node_id)`` is a pure function of the updates that the node received. The
 driver compares its result with the rules in force (:func:`difference`) and applies the changes, so
@@ -92,7 +92,7 @@ class Neighbour:
 
 
 @attrs.frozen
-class Balance:
+class LoadBalancingRule:
     """The targets of connections to a virtual IP; without targets they fail. Tasks in ``leaving``
     are stopping, or unreachable from here: they keep their connections but get no new ones."""
 
@@ -102,10 +102,10 @@ class Balance:
     leaving: tuple[str, ...] = ()
 
 
-Rule: TypeAlias = Tunnels | Peer | Segment | OwnAddress | Neighbour | Balance
+Rule: TypeAlias = Tunnels | Peer | Segment | OwnAddress | Neighbour | LoadBalancingRule
 Rules: TypeAlias = Mapping[Subject, tuple[Rule, ...]]
 
-_ORDER = (Tunnels, Peer, Segment, OwnAddress, Neighbour, Balance)
+_ORDER = (Tunnels, Peer, Segment, OwnAddress, Neighbour, LoadBalancingRule)
 """The order in which rules are added. Each kind of rule depends on the kinds before it."""
 
 _NEED_SEGMENT = (Peer, OwnAddress, Neighbour)
@@ -119,8 +119,9 @@ def overlay_rules(
     *,
     encrypts: bool = True,
 ) -> dict[Subject, tuple[Rule, ...]]:
-    """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
-    rules has an empty tuple. Without ``encrypts`` there are no rules for encrypted networks."""
+    """Return the rules for all subjects in ``view``, or only for ``subjects``. A subject is a
+    network, a member of a network, or a service. A subject without rules has an empty tuple.
+    Without ``encrypts`` there are no rules for encrypted networks."""
     rules: dict[Subject, tuple[Rule, ...]] = {}
     for subject in view.subjects() if subjects is None else subjects:
         network = view.networks.get(subject[0])
@@ -137,8 +138,8 @@ def difference(
     are, except that the rules that belong to a new segment are added again: the kernel could not
     accept them before the segment existed.
 
-    ``doubtful`` has the rules of subjects whose last difference was applied only in part, so that
-    each rule may be in force or not."""
+    ``doubtful`` has the rules of subjects whose last change was applied only in part. It is unknown
+    whether these rules are in force."""
     gone: list[Rule] = []
     new: list[Rule] = []
     for subject, rules in wanted.items():
@@ -216,7 +217,7 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
             of_family = [address for address in task.addresses if (":" in address) is is_v6]
             addresses_by_serving[task.id in serving] += of_family
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
-        yield Balance(
+        yield LoadBalancingRule(
             network_id,
             service.address,
             tuple(addresses_by_serving[True]),

@@ -108,8 +108,8 @@ class Manager:
         """The same members, at their latest known addresses."""
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
-        """Set when the replica's ``standing`` or the leadership changes. ``NodeMachine`` resets
-        it."""
+        """Set when the replica's role, term, leader or configuration changes (see
+        ``Replica.standing``), or when the leadership does. ``NodeMachine`` resets it."""
         self._last_heard_at: dict[int, float] = {}
         self.confirmed_at: float = 0.0
         """The wall-clock time of the last message from the leader, or from any member if this
@@ -187,8 +187,8 @@ class Manager:
             self.leadership.clock.set_wall_clock(wall, now)
 
     def skip_idle_ticks(self, now: float) -> None:
-        """Apply the ticks that passed while this member slept, as far as they only advance the
-        replica's clock. Call this before any input that depends on the time."""
+        """Fast-forward the replica's clock over the elapsed ticks in which it had nothing to do.
+        Call this before any input that depends on the time."""
         if now < self._next_tick or not (idle_ticks := self.replica.quiet_ticks()):
             return
         passed = 0
@@ -202,8 +202,8 @@ class Manager:
             self._next_tick = now + self.config.tick_s / 2
 
     def advance_time(self, now: float) -> None:
-        """Run the next tick that has work, once it is due; skip the ticks that the node slept
-        through."""
+        """Run one Raft tick if it is due, and handle expired deadlines. Missed ticks are not made
+        up."""
         self._now = now
         if now >= self._next_tick:
             tick_s = self.config.tick_s
@@ -253,7 +253,7 @@ class Manager:
     def on_disk_result(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
         """Handle the result of a log write, a snapshot write or a change of keys."""
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
-            return  # an answer about the log of a former member id
+            return  # ``seat`` is a member id, so this is about the log of an earlier membership
         match answer:
             case Persisted() if answer.error is None:
                 self._on_persisted(answer.number)

@@ -174,9 +174,8 @@ def needs_task_on(service: Service, node: Node | None) -> bool:
 def wants_task_on(view: Reader, service: Service, node: Node | None, tasks: Sequence[Task]) -> bool:
     """Return whether the service should have a task on this node, where it currently has ``tasks``.
 
-    In addition to the node's eligibility, this considers its taints and the task's neighbours. An
-    existing task stays when taints or neighbours change, but it is not replaced by a task that
-    could not be placed.
+    In addition to the node's eligibility, this considers its taints and the task's neighbours. If
+    these rule out a new task, an existing task stays only while it is up to date.
     """
     if node is None or not needs_task_on(service, node):
         return False

@@ -67,7 +67,13 @@ from pyswarm.raftnode.addresses import MemberAddresses, check_change
 from pyswarm.raftnode.bootstrap import load_initial_state, write_batch
 from pyswarm.raftnode.clock import TickClock
 from pyswarm.raftnode.forwarder import ProposalForwarder, displaced_error
-from pyswarm.raftnode.peers import MESSAGE, PROMPT_WAITERS_MAX, PUMP_ENTRIES, Frame, Peers
+from pyswarm.raftnode.peers import (
+    FLUSH_THRESHOLD_ENTRIES,
+    IMMEDIATE_REPLY_PROPOSALS_MAX,
+    MESSAGE,
+    Frame,
+    Peers,
+)
 from pyswarm.raftnode.snapshots import MemberSnapshots
 from pyswarm.raftnode.statemachine import (
     MachineFailed,
@@ -156,6 +162,11 @@ class RaftNode(Generic[R_co]):
         """The repairs that were made to the storage's files when this member started."""
         self._unwritten = initial.unwritten
         self._addresses = MemberAddresses(founders or {})
+        # Every message costs both sides time, so commit notices (heartbeats that only announce a
+        # new commit index) are delayed briefly. A caller that was just answered often proposes
+        # again, and that append carries the commit index too. If nobody proposes, the notices are
+        # sent separately. They do not wait for another follower's reply, because that follower may
+        # be far away or down, and reads and forwarded proposals depend on them.
         replica.holds_commit_notices = True
         self._peers = Peers(replica, transport, self._addresses, storage)
         self._wakeup = Wakeup()
@@ -305,7 +316,9 @@ class RaftNode(Generic[R_co]):
             raise stopped_error(self.failure, outcome="unknown")
         waiter = self._waiting[index] = Waiter(term, deadline)
         self._proposed += 1
-        if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
+        if self._proposed >= FLUSH_THRESHOLD_ENTRIES or (
+            self._answered <= 1 and len(self._waiting) == 1
+        ):
             self._pump()
             if (
                 self._polled_transport is not None
@@ -342,7 +355,7 @@ class RaftNode(Generic[R_co]):
             self._poll_disk()
         if self.replica.is_idle and not self._peers.has_unsent:
             return  # for example, another follower's answer already completed the quorum
-        if len(self._waiting) <= PROMPT_WAITERS_MAX:
+        if len(self._waiting) <= IMMEDIATE_REPLY_PROPOSALS_MAX:
             self._pump()
         else:
             self._wakeup.notify()

@@ -1,10 +1,6 @@
-"""The frames that a :class:`~pyswarm.raftnode.RaftNode` sends to its peers, and when.
+"""Encodes and sends the frames between a :class:`~pyswarm.raftnode.RaftNode` and its peers.
 
-Every message costs its sender and its receiver time. So commit notifications (heartbeats that only
-announce a new commit index) are delayed briefly: a caller that was just answered often proposes
-again, and that append carries the commit index too. If nobody proposes, the notifications are sent
-separately. They do not wait for another follower's reply, because that follower may be far away or
-down, and reads and forwarded proposals depend on them.
+Frames for a peer are held until its handshake arrives.
 """
 
 from __future__ import annotations
@@ -26,11 +22,11 @@ from pyswarm.raftnode.handshake import Handshake, Handshakes
 from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
 
-PROMPT_WAITERS_MAX = 4
+IMMEDIATE_REPLY_PROPOSALS_MAX = 4
 """With at most this many proposals in progress, peers are answered at once. With more proposals, it
 is faster to wait for one iteration of the loop and answer all their messages together."""
 
-PUMP_ENTRIES = 128
+FLUSH_THRESHOLD_ENTRIES = 128
 """Pending proposals are sent once there are this many, even while more arrive, so that the
 followers and the disks can start on the first entries."""
 
@@ -47,7 +43,8 @@ class Frame(IntEnum):
     ANSWER = 2
     """The outcome of a forwarded proposal."""
     HANDSHAKE = 3
-    """The sender's version, id and disk: see :mod:`~pyswarm.raftnode.handshake`."""
+    """The sender's frame version, member id and storage id: see
+    :mod:`~pyswarm.raftnode.handshake`."""
     REFUSAL = 4
     """Tells a member that it is refused because its disk was replaced."""
 
@@ -86,8 +83,9 @@ class Peers:
         self.has_unsent: bool = False
 
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
-        """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the id
-        of the member at ``address``, whose handshake may have reported another address."""
+        """Queue a frame for the next ``flush``. If the peer's handshake has not arrived, hold the
+        frame until it does. ``to`` is the id of the member at ``address``, whose handshake may have
+        reported another address."""
         known_peers = self._handshakes.met
         if address in known_peers or (to is not None and to in known_peers.values()):
             self.has_unsent = True

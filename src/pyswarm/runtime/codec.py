@@ -24,7 +24,8 @@ def encode_message(sender: Identity | None, addr: str, message: object) -> bytes
 
 
 def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
-    """Return the arguments of :func:`encode_message`, which are also the arguments of ``receive``.
+    """Return the arguments of :func:`encode_message`, which are also the arguments of the
+    transport's ``receive`` callback.
 
     The identity is only what the sender claims, so the transport must authenticate its peers.
     Raises ``InvalidArgument`` for malformed data.

@@ -4,10 +4,11 @@ A task is removed from the scheduler's state and placed again. It moves only if 
 strictly better (see :mod:`~pyswarm.scheduler.pools` for the ranking), or if its old node no longer
 fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
 
-The criteria of the ranking are settled one after another, because a move for an earlier criterion
-also helps the later criteria: a task that leaves a crowded zone also relieves its node. For each
-criterion, tasks leave the fullest branches and nodes first, so no branch or node gives away a task
-and then receives one.
+Tasks are moved for one ranking criterion at a time, the most important first, because a move for an
+earlier criterion also helps the later criteria: a task that leaves a crowded zone also relieves its
+node. For each criterion, tasks leave the fullest branches and nodes first, so no branch or node
+gives away a task and then receives one. A *branch* is a group of nodes with the same values for the
+placement preferences, such as a zone.
 
 A task that moves holds its resources on the old node until its successor runs, so no move relies on
 resources that another move frees. A task with data on its node never moves.
@@ -62,10 +63,11 @@ class Move:
 def rebalance(
     scheduler: Scheduler, tasks: Iterable[Task], now: float, max_moves: int | None = None
 ) -> tuple[Move, ...]:
-    """Return the moves that give better nodes to ``tasks``, which run and are in ``scheduler``.
+    """Return the moves that would put ``tasks`` on better nodes.
 
-    The services that need the fewest moves come first. ``scheduler`` must have no waiting tasks; it
-    is left as if all moves were made.
+    The services that need the fewest moves come first. The tasks must be running and known to
+    ``scheduler``, which must have no waiting tasks. The scheduler is left as if all moves were
+    made.
     """
     scheduler.may_evict = False
     staying = {task.id: task for task in tasks if task.node_id in scheduler.by_id}
@@ -126,8 +128,8 @@ def _by_load(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
 
 
 def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
-    """Sort the tasks of one service so that each is on the branch and node that is fullest once the
-    tasks before it have left."""
+    """Sort one service's tasks in removal order: each next task comes from the branch and node that
+    then have the most tasks."""
     view = GroupView(scheduler, scheduler.group_of(tasks[0]))
     group, levels = view.group, view.levels(None)
     keys: dict[str, tuple[int, ...]] = {}

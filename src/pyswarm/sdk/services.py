@@ -23,7 +23,7 @@ from pyswarm.model import (
     UpdateStatus,
 )
 from pyswarm.model.build import ServiceOptions, service_spec
-from pyswarm.model.change import ServiceChanges, changed, form_networks
+from pyswarm.model.change import ServiceChanges, changed, edited_networks
 from pyswarm.model.limits import check_keywords
 from pyswarm.model.probes import has_probe
 from pyswarm.model.references import (
@@ -426,7 +426,7 @@ async def network_ids(member: StoreBackend, changes: Mapping[str, Any]) -> dict[
 
     Raises ``NotFound`` for one that does not exist.
     """
-    names = form_networks(changes)
+    names = edited_networks(changes)
     if not names:
         return {}
     return await member.read(

@@ -5,9 +5,9 @@ millisecond for a hundred thousand tasks), however long the encoding takes and w
 meanwhile. Each chunk is encoded on demand, so the event loop can do other work in between. A thread
 would not help, because it holds the interpreter's lock.
 
-The first chunk holds a magic string, the format number, version, stamp and the number of objects of
-each kind. Every other chunk is ``[kind, task specs, objects]``. Services come before the tasks that
-refer to them.
+The first chunk holds a magic string, the snapshot's format number, the store's version, the cluster
+time of that version (``stamp``) and the number of objects of each kind. Every other chunk is
+``[kind, task specs, objects]``. Services come before the tasks that refer to them.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from pyswarm.store.task_codec import TaskWriter
 MAGIC = b"psws"
 FORMAT = 1
 
-SLICE_OBJECTS_MAX = 500
+CHUNK_OBJECTS_MAX = 500
 """The most objects in a chunk. Encoding them takes 1 to 4 ms, far below the delay that a turn may
 have."""
 
-SLICE_PAYLOAD_MAX = 1024 * 1024
+CHUNK_BYTES_MAX = 1024 * 1024
 """A chunk ends with the object that brings it to this many bytes."""
 
 MALFORMED_CHUNK: tuple[type[Exception], ...] = (
@@ -54,7 +54,8 @@ class SnapshotWriter:
         """Yield the chunks in order, each encoded when it is requested."""
         counts = {kind: len(objects) for kind, objects in self._objects.items()}
         if not counts.get("lock"):
-            counts.pop("lock", None)  # managers of formats 1 and 2 refuse unknown kinds
+            # Older managers (formats 1 and 2 of pyswarm.model.formats) reject unknown kinds.
+            counts.pop("lock", None)
         yield MAGIC + bytes([FORMAT]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)
         pack = msgpack.Packer().pack
@@ -69,7 +70,7 @@ class SnapshotWriter:
                 if writer.specs:
                     specs.append(pack(*writer.take_specs()))  # a task has one spec
                     size += len(specs[-1])
-                if len(items) >= SLICE_OBJECTS_MAX or size >= SLICE_PAYLOAD_MAX:
+                if len(items) >= CHUNK_OBJECTS_MAX or size >= CHUNK_BYTES_MAX:
                     yield _chunk(kind, specs, items)
                     specs, items, size = [], [], 0
             if items:

@@ -323,7 +323,7 @@ async def test_commands_are_served_during_a_backup(
 ) -> None:
     """Commands are answered between the slices; the backup is of the moment it was asked for."""
     # With few slices, the count would depend on how long the thread takes that writes the files.
-    monkeypatch.setattr("pyswarm.store.snapshot.SLICE_OBJECTS_MAX", 1)
+    monkeypatch.setattr("pyswarm.store.snapshot.CHUNK_OBJECTS_MAX", 1)
     async with one_node() as cluster:
         for number in range(200):
             await cluster.services.create(f"s{number}", image="sleeper", replicas=0)

@@ -1,4 +1,4 @@
-"""Docker's add and remove forms for service updates, and contradictory combinations."""
+"""Docker's add and remove options for service updates, and contradictory combinations."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from pyswarm.model import (
     Ulimit,
     service_spec,
 )
-from pyswarm.model.change import LIST_OPTIONS, ChangeForms, apply_forms, split_forms
+from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
 
 SPEC = service_spec(
     "web",
@@ -43,7 +43,7 @@ SPEC = service_spec(
 
 
 @pytest.mark.parametrize(
-    ("forms", "read", "expected"),
+    ("edits", "read", "expected"),
     [
         ({"env_add": {"C": "3"}}, "env", ("A=1", "B=2", "C=3")),
         ({"env_add": ["A=9", "C"]}, "env", ("A=9", "B=2", "C")),
@@ -69,10 +69,10 @@ SPEC = service_spec(
         ({"sysctl_add": {"a": "b"}}, "sysctls", {"a": "b"}),
     ],
 )  # fmt: skip
-def test_add_and_remove_forms_change_container_fields(
-    forms: dict[str, Any], read: str, expected: object
+def test_add_and_remove_options_change_container_fields(
+    edits: dict[str, Any], read: str, expected: object
 ) -> None:
-    changed = apply_forms(SPEC, forms)
+    changed = apply_list_edits(SPEC, edits)
     assert getattr(changed.task.container, read) == expected
     restored = attrs.evolve(
         changed,
@@ -86,8 +86,8 @@ def test_add_and_remove_forms_change_container_fields(
     assert restored == SPEC, "nothing else changed"
 
 
-def test_add_and_remove_forms_change_other_spec_fields() -> None:
-    changed = apply_forms(
+def test_add_and_remove_options_change_other_spec_fields() -> None:
+    changed = apply_list_edits(
         SPEC,
         {
             "label_add": {"tier": "back", "new": ""},
@@ -120,13 +120,13 @@ def test_add_and_remove_forms_change_other_spec_fields() -> None:
 
 def test_a_part_that_is_missing_is_made_only_when_needed() -> None:
     bare = service_spec("bare")
-    assert apply_forms(bare, {"publish_add": 80}).endpoint is not None
+    assert apply_list_edits(bare, {"publish_add": 80}).endpoint is not None
     with pytest.raises(NotFound):
-        apply_forms(bare, {"publish_rm": 80})
+        apply_list_edits(bare, {"publish_rm": 80})
 
 
 @pytest.mark.parametrize(
-    ("forms", "error", "text"),
+    ("edits", "error", "text"),
     [
         ({"env_rm": "Z"}, NotFound, "service web has no environment variable Z"),
         ({"label_rm": "Z"}, NotFound, "service web has no label Z"),
@@ -171,20 +171,23 @@ def test_a_part_that_is_missing_is_made_only_when_needed() -> None:
         ({"secret_add": "source=a,mode=9x"}, InvalidArgument, "invalid mode specified: '9x'"),
     ],
 )  # fmt: skip
-def test_invalid_forms_are_rejected(
-    forms: dict[str, Any], error: type[Exception], text: str
+def test_invalid_options_are_rejected(
+    edits: dict[str, Any], error: type[Exception], text: str
 ) -> None:
     with pytest.raises(error) as caught:
-        apply_forms(SPEC, forms)
+        apply_list_edits(SPEC, edits)
     assert str(caught.value).startswith(text)
 
 
-def test_field_cannot_be_combined_with_its_add_or_remove_form() -> None:
+def test_field_cannot_be_combined_with_its_add_or_remove_option() -> None:
     with pytest.raises(InvalidArgument, match="env and env_add contradict each other"):
-        split_forms({"env": {"A": "1"}, "env_add": {"B": "2"}})
-    assert split_forms({"image": "x", "env_add": "A=1"}) == ({"image": "x"}, {"env_add": "A=1"})
+        split_list_edits({"env": {"A": "1"}, "env_add": {"B": "2"}})
+    assert split_list_edits({"image": "x", "env_add": "A=1"}) == (
+        {"image": "x"},
+        {"env_add": "A=1"},
+    )
 
 
-def test_every_form_has_its_keywords() -> None:
+def test_every_option_has_its_keywords() -> None:
     words = {f"{name}_{verb}" for name in LIST_OPTIONS for verb in ("add", "rm")}
-    assert words == set(ChangeForms.__annotations__)
+    assert words == set(ListEdits.__annotations__)

@@ -10,7 +10,7 @@ from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.network import Asker, Names, NetworksView, answer, difference, overlay_rules
 from pyswarm.network.overlay import (
-    Balance,
+    LoadBalancingRule,
     Neighbour,
     OwnAddress,
     Peer,
@@ -60,7 +60,7 @@ def test_a_node_gets_its_segment_its_neighbours_and_the_virtual_ips() -> None:
         Neighbour("net", "02:42:0a:00:01:fb", ("10.0.1.251",), "192.168.0.2", 4789),
         Neighbour("net", "02:42:0a:00:01:04", ("10.0.1.4",), "192.168.0.2", 4789),
         Neighbour("net", "02:42:0a:00:01:05", ("10.0.1.5",), "192.168.0.2", 4789),
-        Balance("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",)),
+        LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",)),
     ]
 
 
@@ -71,10 +71,10 @@ def test_a_task_that_is_gone_leaves_nothing_behind() -> None:
     touched = view.learn([NetworkNews("net", removed_members=("b",))])
     gone, new = difference(there, overlay_rules(view, "n1", touched))
     assert gone == [
-        Balance("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",)),
+        LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",)),
         Neighbour("net", "02:42:0a:00:01:04", ("10.0.1.4",), "192.168.0.2", 4789),
     ]
-    assert new == [Balance("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.5",))]
+    assert new == [LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.5",))]
 
 
 @pytest.mark.parametrize("news", [[NetworkNews("net", is_gone=True)], []])
@@ -92,7 +92,7 @@ def test_tasks_on_nodes_without_overlay_networking_get_no_connections() -> None:
     view = NetworksView()
     lone = NetworkMember("b", "n2", "", ("10.0.1.4",), "b", "web", (), True)
     view.learn([EVERYTHING, NetworkNews("net", members=(lone,))], full=True)
-    assert rules(view)[-1] == Balance("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.5",))
+    assert rules(view)[-1] == LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.5",))
 
 
 def test_every_address_has_a_hardware_address_of_its_own() -> None:
@@ -163,8 +163,8 @@ def test_partition_routes_to_reachable_tasks_or_to_all_if_none_are() -> None:
         found = answer(names, asker, "tasks.web")
         return [one.value for one in found.records] if found else []
 
-    both = Balance("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",))
-    near = Balance("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.4", "10.0.1.5"))
+    both = LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",))
+    near = LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.4", "10.0.1.5"))
     cut = overlay_rules(view, "n1", view.lose(frozenset(["n2"])))
     assert difference(there, cut) == ([both], [near])
     assert addresses() == ["10.0.1.3"]

@@ -51,7 +51,7 @@ def test_a_follower_that_was_away_installs_a_snapshot() -> None:
 
 def test_a_snapshot_is_decoded_slice_by_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Meanwhile the follower hears its leader, and keeps the store it had."""
-    monkeypatch.setattr(store_snapshot, "SLICE_OBJECTS_MAX", 1)
+    monkeypatch.setattr(store_snapshot, "CHUNK_OBJECTS_MAX", 1)
     cluster = SteppedCluster.formed(3, spec=small_log())
     cluster.cut_off("m3")
     create(cluster, *numbered(0, 15))

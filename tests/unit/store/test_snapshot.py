@@ -19,10 +19,10 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.store import SnapshotReader, Store
-from pyswarm.store.snapshot import SLICE_OBJECTS_MAX
+from pyswarm.store.snapshot import CHUNK_OBJECTS_MAX
 
 WHY = Reason("test")
-TASKS = 2 * SLICE_OBJECTS_MAX + 3
+TASKS = 2 * CHUNK_OBJECTS_MAX + 3
 
 
 def _store() -> Store:

@@ -35,7 +35,7 @@ CACHED_MAX = 1024  # encoded answers in the cache, which any change of the names
 
 
 @attrs.define(eq=False)
-class _ClientState:
+class _AskerState:
     """One asker's forwarder and connections, with their limits."""
 
     asker: Asker
@@ -43,7 +43,7 @@ class _ClientState:
     forwarded: trio.CapacityLimiter = attrs.field(
         factory=lambda: trio.CapacityLimiter(FORWARDED_MAX)
     )
-    clients: int = 0
+    tcp_connections: int = 0
     is_internal: bool = False
     """Once set, it stays set: the node may forget a network before the task has ended."""
 
@@ -90,7 +90,7 @@ class NameServer:
     ) -> None:
         """Answer ``asker`` on these bound UDP sockets and listening TCP sockets, and close them at
         the end. ``forwarder`` overrides the default forwarder, which uses the host's servers."""
-        state = _ClientState(asker, forwarder or self._forwarder)
+        state = _AskerState(asker, forwarder or self._forwarder)
         state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
@@ -109,7 +109,7 @@ class NameServer:
 
     # -- UDP
 
-    async def _serve_udp(self, state: _ClientState, sock: trio.socket.SocketType) -> None:
+    async def _serve_udp(self, state: _AskerState, sock: trio.socket.SocketType) -> None:
         second, question_count = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
@@ -130,13 +130,13 @@ class NameServer:
                             await sock.sendto(reply, client)
 
     async def _forward_datagram(
-        self, state: _ClientState, sock: trio.socket.SocketType, data: bytes, client: Any
+        self, state: _AskerState, sock: trio.socket.SocketType, data: bytes, client: Any
     ) -> None:
         reply = await self._forward(state, data, by_tcp=False)
         with suppress(OSError):
             await sock.sendto(reply, client)
 
-    async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
+    async def _forward(self, state: _AskerState, data: bytes, *, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.asker)
         if state.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.encode_error(data, "REFUSED")
@@ -146,7 +146,7 @@ class NameServer:
 
     # -- TCP
 
-    async def _accept_tcp(self, state: _ClientState, listener: trio.socket.SocketType) -> None:
+    async def _accept_tcp(self, state: _AskerState, listener: trio.socket.SocketType) -> None:
         with listener:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -155,13 +155,13 @@ class NameServer:
                     except OSError:
                         await trio.sleep(ACCEPT_PAUSE_S)
                         continue
-                    if state.clients >= CLIENTS_MAX:
+                    if state.tcp_connections >= CLIENTS_MAX:
                         sock.close()
                     else:
-                        state.clients += 1
+                        state.tcp_connections += 1
                         nursery.start_soon(self._serve_tcp_client, state, trio.SocketStream(sock))
 
-    async def _serve_tcp_client(self, state: _ClientState, stream: trio.SocketStream) -> None:
+    async def _serve_tcp_client(self, state: _AskerState, stream: trio.SocketStream) -> None:
         try:
             async with stream:
                 while await self._exchange(state, stream):
@@ -169,9 +169,9 @@ class NameServer:
         except (OSError, EOFError, trio.BrokenResourceError, trio.TooSlowError):
             pass
         finally:
-            state.clients -= 1
+            state.tcp_connections -= 1
 
-    async def _exchange(self, state: _ClientState, stream: trio.SocketStream) -> bool:
+    async def _exchange(self, state: _AskerState, stream: trio.SocketStream) -> bool:
         """Answer one question; return whether another one may follow."""
         with trio.fail_after(CLIENT_TIMEOUT_S):
             data = await read_message(stream)

@@ -22,7 +22,15 @@ from pyswarm.dataplane.overlay import filters, namespaces, tunnels
 from pyswarm.dataplane.overlay.flows import forget_flows
 from pyswarm.dataplane.overlay.pings import Pings
 from pyswarm.ioutil import fork
-from pyswarm.network.overlay import Balance, Neighbour, OwnAddress, Peer, Rule, Segment, Tunnels
+from pyswarm.network.overlay import (
+    LoadBalancingRule,
+    Neighbour,
+    OwnAddress,
+    Peer,
+    Rule,
+    Segment,
+    Tunnels,
+)
 
 VXLAN_BYTES = 50, 70
 """The bytes that VXLAN adds to each packet, between hosts with IPv4 and with IPv6."""
@@ -81,13 +89,13 @@ class Fabric:
         self._tunnels: tunnels.WireGuardInterface | None = None
         self.host: int = namespaces.current()
         """The host's own namespace, in which VXLAN packets are sent and received."""
-        namespaces.leave()
+        namespaces.enter_new()
         self.namespace: int = namespaces.current()
         namespaces.set_sysctls(SETTINGS)
         self.links: Any = IPRoute()
         self._on_host = self._links_in(self.host)
         self.links.link("set", index=1, state="up")
-        filters.apply(filters.FABRIC)
+        filters.apply(filters.OVERLAY_TABLE)
         self.pings: Pings = Pings()
         self._segments: dict[str, Segment] = {}
         self._indexes: dict[str, int] = {}
@@ -109,7 +117,9 @@ class Fabric:
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
         the same call may be repeated."""
-        balances = [[item for item in rules if isinstance(item, Balance)] for rules in (gone, new)]
+        balances = [
+            [item for item in rules if isinstance(item, LoadBalancingRule)] for rules in (gone, new)
+        ]
         filters.apply(filters.balancer_script(*balances))
         forget_flows(*balances)
         replaced = [added.network_id for added in new if isinstance(added, Segment)]

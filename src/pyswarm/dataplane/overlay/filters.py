@@ -13,10 +13,12 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from pyswarm.ioutil.programs import run_program
-from pyswarm.network.overlay import Balance
+from pyswarm.network.overlay import LoadBalancingRule
 
-NAME = "pyswarm_"  # the prefix of the names of a node's link and table on its host
-FABRIC = """
+# The name prefix of the network interface and the nftables table that a node creates on its host.
+NAME = "pyswarm_"
+
+OVERLAY_TABLE = """
 table inet pyswarm {
   map services4 { type ipv4_addr : verdict; }
   map services6 { type ipv6_addr : verdict; }
@@ -46,11 +48,11 @@ table inet pyswarm {
   }
 }
 """
-"""The table of the namespace with the node's networks. No packet passes from one network to
-another: only connections to virtual IPs are forwarded, within their network."""
+"""The nftables table for the namespace that contains this node's overlay networks. No packet passes
+from one network to another: only connections to virtual IPs are forwarded, within their network."""
 
 
-def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
+def balancer_script(gone: Iterable[LoadBalancingRule], new: Iterable[LoadBalancingRule]) -> str:
     """Return the script that removes the virtual IPs ``gone`` and adds or replaces ``new``."""
     lines: list[str] = []
     remaining = {added.address for added in new}

@@ -14,16 +14,16 @@ from collections.abc import Iterable
 from pyroute2.netlink.exceptions import NetlinkError
 from pyroute2.netlink.nfnetlink.nfctsocket import NFCTAttrTuple, NFCTSocket
 
-from pyswarm.network.overlay import Balance
+from pyswarm.network.overlay import LoadBalancingRule
 
 
-def forget_flows(gone: Iterable[Balance], new: Iterable[Balance]) -> None:
+def forget_flows(gone: Iterable[LoadBalancingRule], new: Iterable[LoadBalancingRule]) -> None:
     """Remove the connections to targets that ``new`` no longer has, in the calling thread's
     namespace."""
     by_address = {added.address: added for added in new}
     removed: dict[str, bool] = {}
     for rule in gone:
-        after = by_address.get(rule.address, Balance(rule.network_id, rule.address))
+        after = by_address.get(rule.address, LoadBalancingRule(rule.network_id, rule.address))
         for target in (*rule.targets, *rule.leaving):
             if target not in after.targets:
                 removed[target] = target not in after.leaving

@@ -30,7 +30,7 @@ def enter(namespace: int) -> None:
     _system_call("setns", namespace, CLONE_NEWNET)
 
 
-def leave() -> None:
+def enter_new() -> None:
     """Move the calling thread to a new, empty namespace."""
     _system_call("unshare", CLONE_NEWNET)
 
@@ -63,7 +63,7 @@ def new() -> int:
     """Return a descriptor of a new namespace; the calling thread stays in its own."""
     before = current()
     try:
-        leave()
+        enter_new()
         return current()
     finally:
         enter(before)

@@ -6,13 +6,14 @@ descriptor of their user namespace as its argument, and enters that namespace in
 carries out requests; all knowledge of networks is in :mod:`pyswarm.dataplane.rootless.userns`.
 
 Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each socket is served by its
-own process, so that a request for sockets need not wait for a script. A request is JSON, and may
-carry a descriptor; the answer is an error message, or "":
+own process, so that a slow ``run`` request does not delay an ``open`` request. A request is JSON,
+and may have a file descriptor attached. The answer is an error message, which is empty on success.
+The requests are:
 
-``run SCRIPT``        run it with ``sh``; ``$NAMESPACE`` is the path of the descriptor
+``run SCRIPT``        run it with ``sh``; ``$NAMESPACE`` is the attached descriptor's ``/proc`` path
 ``new``               make a network namespace, and return its descriptor
-``open KIND COUNT``   open sockets, in the network namespace of the descriptor, if any
-``guard``             kill the process of the descriptor when the socket is closed
+``open KIND COUNT``   open sockets, in the attached network namespace, if any
+``guard``             take a pidfd, and kill that process when the node closes this socket
 
 When the node closes its end of the sockets, or exits, both processes end, and the kernel
 removes the namespaces in which no task is left.
@@ -40,7 +41,8 @@ OWN_NAMESPACE = "/proc/self/ns/net"
 libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
 
-def call(result: int) -> None:
+def check_result(result: int) -> None:
+    """Raise ``OSError`` if a libc call has failed."""
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
@@ -49,17 +51,17 @@ def call(result: int) -> None:
 def enter(user_namespace: int) -> None:
     """Enter a user namespace and a new network namespace, and pass the capabilities there on to
     programs. ``nsenter --keep-caps`` would do this, but only since util-linux 2.39."""
-    call(libc.setns(user_namespace, CLONE_NEWUSER))
+    check_result(libc.setns(user_namespace, CLONE_NEWUSER))
     os.close(user_namespace)
-    call(libc.unshare(CLONE_NEWNET))
+    check_result(libc.unshare(CLONE_NEWNET))
     header = ctypes.create_string_buffer(struct.pack("Ii", CAPABILITIES_V3, 0))
     sets = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable, in two halves
-    call(libc.capget(header, sets))
+    check_result(libc.capget(header, sets))
     sets[2], sets[5] = sets[1], sets[4]
-    call(libc.capset(header, sets))
+    check_result(libc.capset(header, sets))
     for number in range((sets[4] << 32 | sets[1]).bit_length()):
         words = map(ctypes.c_ulong, (PR_CAP_AMBIENT_RAISE, number, 0, 0))
-        call(libc.prctl(PR_CAP_AMBIENT, *words))
+        check_result(libc.prctl(PR_CAP_AMBIENT, *words))
 
 
 def run(script: str, received_fds: "list[int]") -> None:
@@ -91,13 +93,13 @@ def handle_request(
         return []
     try:
         if command == "new":
-            call(libc.unshare(CLONE_NEWNET))
+            check_result(libc.unshare(CLONE_NEWNET))
             return [os.open(OWN_NAMESPACE, os.O_RDONLY)]
         for namespace in received_fds:
-            call(libc.setns(namespace, CLONE_NEWNET))
+            check_result(libc.setns(namespace, CLONE_NEWNET))
         return open_sockets(*words)
     finally:
-        call(libc.setns(home, CLONE_NEWNET))
+        check_result(libc.setns(home, CLONE_NEWNET))
 
 
 def serve(connection: socket.socket) -> None:

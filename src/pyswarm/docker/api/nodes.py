@@ -20,8 +20,8 @@ from pyswarm.store import Reader
 FILTERS = ("id", "label", "node.label", "name", "membership", "role")
 UNKNOWN = "unknown"
 _REACHABILITY_BY_STATE = {NodeState.READY: "reachable", NodeState.DOWN: "unreachable"}
-"""For a follower, which knows the other followers only through the leader: a manager is reachable
-if the leader gets its agent's heartbeats."""
+"""A follower has no direct contact with other followers, so it derives their reachability from
+their node state: a manager is reachable if the leader gets its agent's heartbeats."""
 
 
 def render_node(node: Node, live: LiveState) -> bytes:
@@ -67,6 +67,7 @@ def _matches_filters(node: Node, filters: Filters) -> bool:
 
 
 def _role_of(node: Node) -> Role:
+    # As in Docker, a manager that has left the swarm is listed as a manager until it is demoted.
     return Role.MANAGER if node.left_seat else node.role
 
 

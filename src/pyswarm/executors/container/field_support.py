@@ -35,7 +35,7 @@ IGNORED_BY_PODMAN = (
     "mounts.bind.read_only_force_recursive",
     "healthcheck.start_interval",
 )
-"""Fields that Podman drops even where it reports their API version, as 5.8 does."""
+"""Fields that Podman ignores even if its API version should support them (seen in Podman 5.8)."""
 
 WITHOUT_EFFECT = ("isolation", "mounts.consistency")
 """Fields that have no effect on Linux. Docker for Windows and for the Mac use them."""
@@ -56,8 +56,8 @@ LIMITS = (
     ("resources.limits.pids", "PidsLimit", "PidsLimit"),
     ("ulimits", "Ulimits", ""),
 )
-"""Fields that a rootless engine may drop, whatever its version: their names in a spec, in a
-container, and in the engine's description."""
+"""Fields that a rootless engine may drop, whatever its version. Each row has the spec field, its
+``HostConfig`` key, and the capability flag in the engine's ``/info``."""
 
 
 def dropped_limits(
@@ -80,7 +80,7 @@ def dropped_limits(
 
 
 def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Support]:
-    """Return the table for an engine with version ``api``."""
+    """Return the support level of each field for an engine with API version ``api``."""
     unsupported = [name for name, since in SINCE.items() if tuple(api) < since]
     unsupported = [
         name

@@ -1,13 +1,14 @@
-"""Starts containers in network namespaces that have the networks of their tasks.
+"""Starts each container in a network namespace that is connected to its task's networks.
 
 Podman accepts the path of a namespace, so the node creates one. Docker accepts only the namespace
-of another container, so each task has a second container, a *holder*, which only sleeps. It starts
-before the task's container and is removed when the task exits. Its image is one program of a few
-instructions, which the node uploads to an engine that lacks it. On Podman, only a task that also
-uses the engine's networks has a holder.
+of another container, so each task has a second container, a *holder*, which only sleeps (like the
+pause container of Kubernetes). It starts before the task's container and is removed when the task
+exits. Its image is one program of a few instructions, which the node uploads to an engine that
+lacks it. On Podman, only a task that also uses the engine's networks has a holder.
 
-Docker gives a container the host name of its holder, and looks for the holder only at the start. So
-the container is created first, and the holder gets the container's short id as its host name.
+Docker gives a container the host name of its holder, and requires the holder to exist only when the
+container starts, not when it is created. So the container is created first, and the holder gets the
+container's short id as its host name.
 
 A namespace outlives a node that is killed, as the container does. Its interfaces do not: the
 restarted node recreates them (:meth:`TaskNamespaces.complete`).
@@ -121,7 +122,7 @@ class Holders:
             details = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
             state = fields(details, "State")
             if not state.get("Running"):
-                message = "the engine has ended the container of the task's networks"
+                message = "the engine stopped the helper container for the task's network namespace"
                 raise TemporaryFailure(message)
             if _runs_program(int(state.get("Pid") or 0), PROGRAM):
                 return details
@@ -177,10 +178,13 @@ class TaskNamespaces:
             try:
                 details = await self._holder_factory.start(holder)
             except EngineRefusal as refusal:
-                # When an engine is back, the holders of tasks that do not run yet are cleaned up.
+                # The cleanup after an engine outage may have removed this holder, since its task is
+                # not running yet.
                 if refusal.status not in (404, 409):
                     raise
-                message = "the container of the task's networks was removed while it started"
+                message = (
+                    "the helper container for the task's network namespace was removed too early"
+                )
                 raise TemporaryFailure(message) from refusal
         if self._client.is_podman:
             await create(f"container:{holder}")
@@ -243,8 +247,9 @@ def read_network_file(details: Mapping[str, Any], key: str) -> str:
 
 
 def in_container(task: TaskContext) -> TaskContext:
-    """Return the task for a container with its own networks, with the ``/etc/hosts`` and
-    ``/etc/resolv.conf`` through which it resolves its own name and those of other tasks."""
+    """Return a copy of ``task`` for a container in its own network namespace. The copy adds
+    ``/etc/hosts`` and ``/etc/resolv.conf``, through which the task resolves its own name and those
+    of other tasks."""
     task = in_namespace(task)
     env = {name: value for name, value in task.env.items() if name != HOSTS}  # a path of the host
     etc = [

@@ -27,7 +27,8 @@ RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 
 # The interval between two pings of the engine while its stream of events is open.
 PING_INTERVAL_S = 5.0
-REFRESH_S = 60.0  # the interval between two descriptions, which are expensive for Podman
+# How often the engine's version and resources are read again, which is expensive for Podman.
+REFRESH_S = 60.0
 
 RECHECK_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Delays after which all tasks inspect their containers again once the stream is open. An engine
@@ -59,7 +60,8 @@ class Notifier:
 
 class EngineWatch:
     """The stream of events. The first waiting task opens it, and :meth:`close` ends it. New
-    containers are reported to ``leftovers``. ``refresh`` describes the engine again."""
+    containers are reported to ``leftovers``. ``refresh`` reads the engine's version and resources
+    again."""
 
     def __init__(
         self, client: EngineClient, leftovers: Leftovers, refresh: Callable[[], Awaitable[None]]
@@ -129,10 +131,11 @@ class EngineWatch:
                 except Exception:
                     logger.exception("the engine's events cannot be read")
                 self.disconnects += 1
-                if self._is_open.is_set():  # otherwise tasks wait for this event
+                # Do not replace an unset trio.Event, because tasks may be waiting on it.
+                if self._is_open.is_set():
                     self._is_open = trio.Event()
                 self._notify_all()
-                self._client.forget_version()  # another engine may replace it
+                self._client.forget_version()  # the engine may come back with a different version
                 await trio.sleep(next(pauses))
 
     async def _ping_loop(self) -> None:

@@ -1,7 +1,7 @@
 """Reads the log files that a supervisor writes (:mod:`.logwriter` defines their format).
 
-A reader follows the generations: a file whose successor exists is complete. An incomplete record is
-left for the next read.
+Logs are rotated into numbered files (*generations*), which are read in order. A file is complete
+once a newer file exists. An incomplete record is left for the next read.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ class LogReader:
         return end or (0, 0)
 
     def read(self, end: Position | None = None) -> list[LogLine]:
-        """Return the next lines, or none at ``end`` or the log's end. Blocks on the disk."""
+        """Return the next lines, or an empty list once the reader has reached ``end`` or the end of
+        the log. Blocks on the disk."""
         while True:
             if self._fd < 0 and not self._open_next():
                 return []

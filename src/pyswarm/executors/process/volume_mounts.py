@@ -136,15 +136,17 @@ class VolumeMounts:
 
 def mount(use: VolumeMount) -> None:
     """Mount a volume's file system in this thread's namespace. May block on the network."""
-    kind, device, words = (use.options.get(key, "") for key in ("type", "device", "o"))
+    kind, device, mount_options = (use.options.get(key, "") for key in ("type", "device", "o"))
     try:
         if not device:
             raise TaskFailed("missing device in volume options")
-        device, words = resolve_server(kind, device, words)
-        flags, data = parse_options(words)
+        device, mount_options = resolve_server(kind, device, mount_options)
+        flags, data = parse_options(mount_options)
         _mount_calls(device, use.path, kind, flags, data)
     except TaskFailed as error:
-        text = mask_passwords(f"error while mounting volume '{use.path}': {error.message}", words)
+        text = mask_passwords(
+            f"error while mounting volume '{use.path}': {error.message}", mount_options
+        )
         raise TaskFailed(f"starting container failed: {text}") from None
 
 
@@ -171,20 +173,21 @@ def _mount_call(
         raise TaskFailed(f"failed to mount local volume: {text}: {_reason(error)}") from None
 
 
-def resolve_server(kind: str, device: str, words: str) -> tuple[str, str]:
+def resolve_server(kind: str, device: str, mount_options: str) -> tuple[str, str]:
     """Return device and options with a file server's address in place of its name."""
     if kind not in NETWORK_FILE_SYSTEMS:
-        return device, words
-    if name := value_of(words, "addr"):
+        return device, mount_options
+    if name := value_of(mount_options, "addr"):
         address = address_of(name)
         resolved = [
-            f"addr={address}" if part == f"addr={name}" else part for part in words.split(",")
+            f"addr={address}" if part == f"addr={name}" else part
+            for part in mount_options.split(",")
         ]
         return device, ",".join(resolved)
     host, slash, share = device.removeprefix("//").partition("/")
     if kind == "cifs" and device.startswith("//") and host:
-        return f"//{address_of(host)}{slash}{share}", words
-    return device, words
+        return f"//{address_of(host)}{slash}{share}", mount_options
+    return device, mount_options
 
 
 def address_of(name: str) -> str:

@@ -83,12 +83,13 @@ class RemoteBackend(ForwardingBackend):
 
     @property
     def peer_format(self) -> int:
-        """The format of the daemon."""
+        """The daemon's data format version (see :mod:`pyswarm.model.formats`)."""
         return self.connection.peer_format
 
     @property
     def wire(self) -> Wire:
-        """The codec for the current server. The handles that it creates have this view's scope."""
+        """The codec for the current server. Decoded handles are bound to this backend, so their
+        requests carry its ``scope`` (fences and owner)."""
         return Wire(self._handle, trusted=True, peer_format=self.peer_format)
 
     def _handle(self, target: str, state: Any) -> Any:
@@ -167,7 +168,7 @@ def _signature(operation: Operation) -> inspect.Signature:
 
 
 def _refresh(handle: Any, updated: Any) -> None:
-    """Copy the state of the daemon's handle after a call to the client's handle."""
+    """After a call, update the client's handle with the state that the daemon returned."""
     handle.value = updated.value
     if hasattr(updated, "warnings"):
         handle.warnings = updated.warnings
