@@ -1,11 +1,10 @@
-"""Warnings about a long time without a session.
+"""Warns when an agent has had no session with the leader for a long time.
 
 Without a session, the tasks of a worker keep running, but the swarm does not count it as ready, and
 only the worker may know why. It therefore warns after half a minute, and again after pauses that
-double up to an hour. It warns at the end of a round of requests, so that no timer is needed.
-
-While the connection to a manager cannot be reopened yet, requests to it fail without a reason: the
-reason of the last failure then still counts.
+double up to an hour. The check runs after each round of attempts to reach the managers, so it needs
+no timer. While a connection is waiting to be reopened, requests on it fail without a reason, and
+the warning gives the reason for the previous failure.
 """
 
 from __future__ import annotations

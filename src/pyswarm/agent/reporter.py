@@ -4,9 +4,9 @@ Only the latest status of each task counts. One report is in flight at a time; l
 for the next one. An unanswered report is sent again unchanged, so that a late answer to the first
 copy is still valid. A new session reports every status again.
 
-A task that is being prepared or started reports that only if it takes a while. Usually the next
-status comes first, and the managers have one commit less to store. The job behind a ``run`` or
-``call`` often ends at once, so its running state is treated in the same way.
+The transient states of a task that is being prepared or started are reported only if they last a
+while. Usually the next status replaces them first, which saves the managers a commit. The job
+behind a ``run`` or ``call`` often ends at once, so its running state is treated in the same way.
 """
 
 from __future__ import annotations

@@ -7,9 +7,10 @@ still counts. After a round without success the agent waits for a random part of
 grows from 100 ms to 8 s and is reset when a session opens.
 
 A new leader waits six periods before it declares a node down and moves its tasks. All times here
-are therefore multiples of the period that a leader last announced. Whatever an agent is doing when
-a leader is elected (waiting for the answer to a heartbeat, in a round, or between two), it asks
-every manager it knows within those six periods, even if all the others are dead and silent.
+are therefore multiples of the period that a leader last announced. They guarantee that an agent
+asks every manager it knows within six periods of an election, even if all managers but one are
+unresponsive. This holds whether the election finds the agent waiting for the answer to a heartbeat,
+in a round, or between rounds.
 
 An open session depends on heartbeats: the first is sent at once, then one in each period. It ends
 when a heartbeat or the first set of assignments stays unanswered, or when assignments are missing,

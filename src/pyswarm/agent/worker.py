@@ -1,8 +1,9 @@
 """The tasks of this node and their progress.
 
-Assignments add, change and remove tasks; the executor's results advance them. A known task keeps
-its local status, whatever the leader has, and its desired state never goes back. A task that is no
-longer assigned is removed with everything it left behind, running or not.
+Assignments add, change and remove tasks; the executor's results advance them. For a task that the
+node already knows, the local status takes precedence over the leader's, and the desired state never
+moves backwards. A task that is no longer assigned is removed with everything it left behind,
+running or not.
 
 After a restart of the node, saved tasks continue where they were. A running task is waited for; if
 the executor no longer has it, it is FAILED with "node restarted". A task that was prepared but not

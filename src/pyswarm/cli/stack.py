@@ -1,4 +1,4 @@
-"""``pyswarm stack config``, and the reading of stack files for other commands."""
+"""``pyswarm stack config``, and the loading of stack files for all commands that take them."""
 
 from __future__ import annotations
 

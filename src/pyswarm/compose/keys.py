@@ -1,8 +1,9 @@
 """The keys of stack files: how each key is read, how its values from several files are merged, and
 what it means.
 
-The tables of keys, which are defined next to their reader functions, consist of these classes. The
-tables hold all facts about a key, and the table in the documentation is generated from them.
+This module defines the classes for the entries of the tables of keys. Each table is defined next to
+the functions that read its keys. The tables hold all facts about a key, and the table in the
+documentation is generated from them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Orders the first start of a stack's services: ``depends_on``."""
+"""Converts ``depends_on`` to the order in which a stack's services first start."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The rendezvous directory, in which the processes of one host find their node.
 
-The process that holds the lock file there runs the node and serves the socket beside it. This is
-what ``shared=True`` and ``own_process=True`` have in common, on the side of a client.
+The process that holds the lock file there runs the node and serves the socket beside it. Clients
+use this module for both ``shared=True`` and ``own_process=True``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The classes whose values may cross the control socket, by their names on it.
+"""The allowlist of classes that may be sent over the control socket, with their wire names.
 
 Nothing else is decoded, so a client can only call constructors that check values. A name never
 changes, even if its class moves or is renamed. A new field comes last, has a default, and is

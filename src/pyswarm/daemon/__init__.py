@@ -1,4 +1,4 @@
-"""Internal: the program around a node, which may become a member of a swarm as dockerd does.
+"""Internal: the daemon, a process that can create, join and leave a swarm, as dockerd does.
 
 Read in this order: ``saved_addresses`` (what it stores beside its node), ``node_runner`` (one node,
 from its preparation to its end), ``host`` (init, join, leave, unlock), ``rpc_methods`` and

@@ -1,7 +1,8 @@
 """The program in a node's own process (``own_process=True``).
 
-It reads a constructor's arguments from its input, runs the node as a process of ``shared=True``
-does, and ends with its last client. :mod:`pyswarm.sdk.backends.child` is the other side.
+It reads a constructor's arguments from standard input, and serves the node in the same way as with
+``shared=True``. It exits when its last client disconnects. :mod:`pyswarm.sdk.backends.child` is the
+other side.
 """
 
 from __future__ import annotations

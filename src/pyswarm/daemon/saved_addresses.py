@@ -1,4 +1,4 @@
-"""The host's own record of its node's addresses, not encrypted.
+"""Stores the node's addresses in an unencrypted file.
 
 The node's own state may be locked, but its status must still show the addresses. The file is
 written when the node enters a swarm, and removed when it leaves.

@@ -5,8 +5,9 @@ socket beside it. Every process, that one included, is a client of the socket, s
 alike and a ``Cluster`` does not change when its process takes over. A client that loses its
 connection tries to get the lock, connects again, and repeats the calls that had no answer.
 
-Those clients are served as soon as the node runs, so that they can read its state without a quorum.
-A new client has to wait until the node is ready, as its block would for a node of its own.
+Reconnecting clients are served as soon as the node runs, so that they can read its state without a
+quorum. A new client has to wait until the node is ready, just as it would if it started a node
+itself.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@ listen.
 
 Each task gets an address of its own (127.x.y.z, where the host has the whole 127.0.0.0/8, as Linux
 does) and, for each published port, a port that is free on the host. A program may use either: the
-node finds where its processes really listen. So a program that ignores both and listens at its
-target port is found as well, as long as it is the only such program on its host.
+node finds where its processes really listen. A program that ignores both and listens at its target
+port is found as well, as long as it is the only such program on its host.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Service discovery for the tasks of this host, through these variables:
+"""Service discovery for the tasks of this host, through these environment variables:
 
 ======================= ============================================================================
 ``PYSWARM_DNS``          ``address:port`` of a DNS server for this task alone, at the task's own

@@ -1,8 +1,8 @@
-"""One node's session: which assignments its agent has, and which messages follow from a commit.
+"""One node's session: tracks what its agent was sent, and turns commits into messages for it.
 
-A node has the tasks assigned to it, and the secrets and configs that its unfinished tasks refer to.
-The session counts the users of each dependency, so that a commit costs time for its changes only,
-not for everything on the node.
+A node is sent the tasks assigned to it, and the secrets and configs that its unfinished tasks refer
+to. The session counts the users of each dependency, so that a commit costs time for its changes
+only, not for everything on the node.
 
 Large assignments are sent in parts, each when the agent has confirmed the one before it, so that
 they never fill the connection's queue. Later assignments wait behind them.

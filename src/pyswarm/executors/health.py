@@ -1,10 +1,10 @@
 """Runs tasks' health checks, by the rules of :mod:`pyswarm.agent.health`.
 
-A task with a health check counts as started when its first probe succeeds. If the task ends before,
-START reports how; if it becomes unhealthy, then or later, it is shut down within its grace period
-and ends with code 137, Docker's reason, and a note on the last probe. TCP and HTTP probes
-work with every executor. Command checks need the executor's ``probe`` method, except with a
-container engine, which runs them itself.
+A task with a health check counts as started when its first probe succeeds. If the task exits before
+that, the START operation reports its exit. A task that becomes unhealthy at any time is shut down
+within its grace period. It ends with code 137, Docker's error message, and a note about the last
+probe. TCP and HTTP probes work with every executor. Command checks need the executor's ``probe``
+method, except with a container engine, which runs them itself.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Checks services that wait for resources: users learn the reason, and updates continue if they
-can."""
+"""Checks services that are waiting for resources.
+
+Each such service must report why it waits, and its update must not stall while it could continue.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Assigns the checkers to the effects that they observe."""
+"""Maps each type of effect to the invariant checkers that observe it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One call from another loop or thread, and the trio tasks that run such calls.
+"""A pool of trio tasks that run the calls which arrive from other loops or threads.
 
 Creating and ending a task with its cancel scope costs as much as a short call itself. A task
 therefore waits briefly for another call when it has finished one. Each call still runs in its

@@ -1,10 +1,11 @@
 """Fails a test in virtual time when its code does something that is not reproducible from a seed.
 
 Raising an exception is not enough, because a controller or a task would record it and try again.
-Each error is therefore also reported to whoever runs the virtual clock.
+Each error is therefore also reported to the owner of the virtual clock, which fails the test.
 
-Sockets and subprocesses are noticed through Python's audit events, which every library causes,
-blocking or not. A primitive of the wrong event loop is recognized by the exception that it raises.
+Sockets and subprocesses are noticed through Python's audit events, which both blocking and
+asynchronous libraries trigger. A primitive of the wrong event loop is recognized by the exception
+that it raises.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Calls that must clean up before the object that serves them is closed."""
+"""Tracks the calls in progress on an object, so that closing it cancels them and waits for them."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Makes a call's errors report correctly whether the call has changed anything.
+"""Ensures that an error says correctly whether the failed call may have changed anything.
 
-A refusal promises that nothing happened. One request can keep that promise by itself, but a call
-such as ``stack.remove()`` makes several requests and reads, and any of them can fail after an
-earlier one was applied. :class:`TrackedWrites` surrounds the whole call, backends report each write
-with :func:`note_write`, and an error that follows a write gets the outcome ``"unknown"``.
+An error that rejects a request promises that nothing was changed. One request can keep that promise
+by itself, but a call such as ``stack.remove()`` makes several requests and reads, and any of them
+can fail after an earlier one was applied. :class:`TrackedWrites` surrounds the whole call, backends
+report each write with :func:`note_write`, and an error that follows a write gets the outcome
+``"unknown"``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs helper programs, whatever the host program has done to its signals and locale."""
+"""Runs helper programs, independently of the host program's SIGCHLD handling and locale.
+
+It also reads the source code of the modules that are run as separate programs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Objects that another process can create again from their constructor's arguments."""
+"""A base class that remembers its constructor's arguments, so another process can recreate it."""
 
 from __future__ import annotations
 

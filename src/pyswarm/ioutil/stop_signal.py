@@ -1,4 +1,4 @@
-"""Tells an application's code to stop where it cannot be cancelled, as in a thread."""
+"""A stop flag for application code that cannot be cancelled, such as a function in a thread."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """The restart back-off: a task that fails repeatedly waits longer each time.
 
-Swarm waits 5 s, however often a task has failed. Here the first delay is the same, and each further
-delay is longer, up to five minutes. Each task records how many tasks before it failed in a row
-(``failed_before``), so every leader computes the same delay. If the restart policy has a delay,
-that fixed delay applies instead.
+Docker Swarm waits 5 s, however often a task has failed. In pyswarm the first delay is the same, and
+each further delay is longer, up to five minutes. Each task records how many tasks before it failed
+in a row (``failed_before``), so every leader computes the same delay. If the restart policy has a
+delay, that fixed delay applies instead.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Decides whether a drained node's tasks stop at once, or only after their successors run.
 
-Swarm stops them at once. Here the update order of their service decides, unless the node has the
-label :data:`DRAIN_ORDER`, which applies to all services. Docker's clients can set the label::
+Docker Swarm stops them at once. In pyswarm the update order of their service decides, unless the
+node has the label :data:`DRAIN_ORDER`, which applies to all services. Docker's clients can set the
+label::
 
     docker node update --label-add pyswarm.drain.order=start-first --availability drain node-2
 """

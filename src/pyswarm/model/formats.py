@@ -1,8 +1,8 @@
 """Compatibility between versions of pyswarm that share a swarm during an upgrade.
 
 A node refuses fields that it does not know, so a new field may only be written or sent when every
-reader knows it. Each version of pyswarm has a *format* number, :data:`FORMAT`. A field that format
-2 added is declared with ``attrs.field(default=…, metadata=since(2))``.
+reader knows it. Each version of pyswarm has a *format* number, :data:`FORMAT`. For example, a field
+that was added in format 2 is declared with ``attrs.field(default=…, metadata=since(2))``.
 
 - A node reports its format in its description, as an engine label, which every version accepts.
 - ``Swarm.format`` is the newest format that all managers can read. The leader raises it as soon as

@@ -1,4 +1,4 @@
-"""Settings of a service that Docker does not have. They are labels of the service.
+"""Service settings that Docker lacks, which are stored as labels of the service.
 
 As a result, the docker CLI, stack files and every other client can set and show them, and managers
 of an older version keep them. In Python each setting also has a keyword.

@@ -4,8 +4,8 @@ A frozen class forbids assignment, so a changed copy usually runs the whole cons
 for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.codegen`),
 in half a microsecond.
 
-For the hot classes (tasks, nodes, services, locks) nothing is validated or converted: the caller
-must pass values of the right type.
+For the frequently copied classes (tasks, nodes, services, locks) nothing is validated or converted:
+the caller must pass values of the right type.
 """
 
 from __future__ import annotations

@@ -2,10 +2,10 @@
 
 For each class, an encoder, a decoder and a comparer are generated on first use, without loops. A
 value becomes a dict from the position of a field in its class to its content. Enums become their
-values, tuples become lists, labels and nested values dicts, and a value of a union ``[class name,
-dict]``. So new fields can be added at the end of a class, and old data remains readable. If a field
-was removed, the field after it declares its number (:func:`~pyswarm.model.value.numbered`). Unknown
-fields and classes are refused by name.
+values, and tuples become lists. Labels and nested values become dicts, and a value of a union type
+becomes ``[class name, dict]``. So new fields can be added at the end of a class, and old data
+remains readable. If a field was removed, the field after it declares its number
+(:func:`~pyswarm.model.value.numbered`). Unknown fields and classes are refused by name.
 
 There are two decoders. The *checked* decoder runs the constructor; it is for data from other nodes.
 The *trusted* decoder fills the class's mutable twin (see :mod:`~pyswarm.model.codegen`); it is for

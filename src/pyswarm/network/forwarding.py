@@ -1,7 +1,7 @@
 """Forwarding rules of the routing mesh: each published port, and the tasks behind it.
 
 ``data_plane(view)`` is a pure function of the updates that the node received. After a change of one
-service it is called with that service's id, and only the difference to the rules in force is
+service it is called with that service's id, and only the differences from the current rules are
 applied.
 """
 

@@ -1,8 +1,8 @@
 """The handler of the request that attaches a stand-alone container to networks.
 
 As in SwarmKit, each attachment is a task without a service, which is bound to the container's node.
-It gets its address, its node's load balancer and its names like any other task, and keeps its
-network from being removed.
+Like any other task, it gets an address, DNS names and a load balancer on its node, and its network
+cannot be removed while it exists.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Batches of requests that apply atomically (``Together``): the references between their steps, and
-the details of their errors."""
+"""Helpers for atomic batches of requests (``Together``).
+
+They check a batch's size and expected versions, resolve the references between its steps, and name
+a failed step's object in the error.
+"""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 Effects go to another node (``SendTo``), the disk (``PersistLog``, ``SaveSnapshot``, ``SaveBlob``,
 ``DropLog``, ``WrapKeys``), the executor (the agent's ``Perform``), the caller (``Reply``), watchers
-(``Published``) and the log (``Observed``). All but ``Reply`` may be repeated; only ``Reply`` may be
-lost.
+(``Published``) and the log (``Observed``). Every effect except ``Reply`` may be repeated, and only
+``Reply`` may be lost.
 """
 
 from __future__ import annotations

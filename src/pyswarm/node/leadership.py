@@ -5,8 +5,9 @@ everything that was committed before. Every reconciler is rebuilt from the store
 expected to open a new session. When the leader steps down, all of this is dropped, and waiting
 requests fail. No state here has to survive, because all of it can be rebuilt from the store.
 
-A leader appends one entry at a time, and only from this module: either a turn or a membership
-change. The version of a turn is therefore known when it opens: it is the next log index.
+A leader appends one entry at a time, and only from this module: either a turn (a batch of requests,
+see :mod:`pyswarm.node.turn`) or a membership change. The version of a turn is therefore known when
+it opens: it is the next log index.
 """
 
 from __future__ import annotations

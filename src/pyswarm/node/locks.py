@@ -7,7 +7,8 @@ has asked for a greater ``limit``.
 
 Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
 an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
-from the moment at which it sent that renewal, which is earlier, so it always gives up first.
+from the earlier moment at which it sent that renewal, so it always considers its lease lost before
+the leader removes it.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 It executes Raft's instructions (``Ready``): it sends messages, writes batches to the disk, holds
 back votes and acknowledgements until they are on disk, and applies committed entries to the store.
-While it leads and has applied its term's no-op, it also has the
+Once it is the leader and has applied the no-op entry of its term, it also holds the
 :class:`~pyswarm.node.leadership.Leadership`.
 """
 

@@ -2,9 +2,10 @@
 
 Every append carries the commit index. If no further append follows, the leader sends a separate
 notice, which wakes each follower a second time for one entry. While a single caller writes back to
-back, the leader therefore holds the notice briefly, so that the next append replaces it. The
-follower that forwards that caller's requests is exempt, because the caller may read its store. In
-all other cases the notice is sent at once, because watchers on the followers wait for it.
+back, the leader therefore holds the notice briefly, so that the next append replaces it. If a
+follower forwards that caller's requests, this follower is notified at once, because the caller may
+read from its store. In all other cases the notice is sent at once, because watchers on the
+followers wait for it.
 """
 
 from __future__ import annotations

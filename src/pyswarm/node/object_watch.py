@@ -1,4 +1,4 @@
-"""The two halves of a watch on the objects of one kind.
+"""Watches the objects of one kind, with a cursor in the node and a mirror in the application.
 
 An :class:`ObjectCursor` runs next to a store. It turns the store's history into *updates*, and
 reports its position, from which another cursor can continue after a reconnect or a restart. If the

@@ -1,9 +1,9 @@
-"""The names of plug-ins, by which managers notice that one of them lacks code that the others have.
+"""Tracks the managers' plug-ins by name, to detect a manager that lacks one of them.
 
 A manager lists its plug-ins as ``kind:name`` in an engine label, and the leader records the union
 of those lists in ``Swarm.plugins``. A leader that lacks a recorded plug-in hands over to a manager
-that has all recorded plug-ins. Until then it makes none of the decisions that the plug-in takes
-part in.
+that has all recorded plug-ins. Until then it postpones every decision that involves the missing
+plug-in.
 
 A name is dropped once no manager lists it. Admission functions are the exception: they guard the
 swarm, so a restart that omits an admission function by mistake must not switch it off.

@@ -2,8 +2,8 @@
 next reconciler is due.
 
 A reconciler runs after changes of the kinds that it watches, and when its own deadline has passed.
-Its next deadline only changes when it runs. Objects that are set aside (see
-:mod:`~pyswarm.node.supervisor`) are hidden from it.
+Its next deadline only changes when it runs. Objects that have made a reconciler fail are *set
+aside* and hidden from it (see :mod:`~pyswarm.node.supervisor`).
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""The swarm's validation rules in a form for stack files, so that all mistakes in a file are found
-before a request is sent."""
+"""Adapts the swarm's validation rules for the loader of stack files.
+
+The loader can then report all errors in a file before any request is sent.
+"""
 
 from __future__ import annotations
 

@@ -5,8 +5,8 @@ their networks, secrets and configs. Services that it changed get back their ear
 deployment leaves a record of these steps (:mod:`pyswarm.node.stack_record`). In those steps,
 objects to remove are identified by name, since they had no id when the record was made.
 
-If a service was changed after the deployment, other than in its number of replicas, only that
-change is undone, because a service keeps only its previous spec.
+A service keeps only one previous spec. So if it was updated after the deployment, the rollback
+undoes only that later update. Scaling does not count as an update here.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 Every replica is a manager with a copy of the state. ``managers`` of them vote, and the others are
 *spares*: Raft learners that can take a vote at once. Each replica reports its policy
-(:mod:`pyswarm.model.replicas`). The leader applies these rules, one membership change at a time:
+(:mod:`pyswarm.model.replicas`). An *elastic* replica is one that may leave permanently. The leader
+applies these rules, one membership change at a time:
 
 1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
    replica that keeps failing moves no further votes.

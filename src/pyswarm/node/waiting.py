@@ -1,9 +1,9 @@
 """Decides whether unplaced tasks will be placed eventually, or only after a user changes something.
 
-A task is unplaced while it lacks an address (NEW) or a node (PENDING). It may still get what it
-lacks without intervention, from a task that is *leaving*, which means a task that is being stopped,
-belongs to a job, or is about to be replaced by an update or a rebalance. All code that waits for
-tasks uses this module, so that no wait gives up too early or hangs without a reason.
+A task is unplaced while it lacks an address (NEW) or a node (PENDING). It may still get them
+without intervention, when a *leaving* task frees its resources. A task is leaving if it is being
+stopped, belongs to a job, or is about to be replaced by an update or a rebalance. All code that
+waits for tasks uses this module, so that no wait gives up too early or hangs without a reason.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Tracks the addresses in use on each network whose addresses the managers allocate.
+"""Tracks which IP addresses are in use on the networks that span nodes.
 
-The managers allocate the addresses of networks that span nodes. Each node manages its own
-``bridge``, ``host`` and similar networks. A :class:`NetworkLeases` caches the *holder* of each
-address of one network: a service (for its virtual address), a task, or a node (for its load
-balancer). Both the leases and the position at which the search for a free address continues are
-derived from the objects in the store.
+The managers allocate the addresses of these networks. Each node manages its own ``bridge``,
+``host`` and similar networks. A :class:`NetworkLeases` caches the *holder* of each address of one
+network: a service (for its virtual address), a task, or a node (for its load balancer). Both the
+leases and the position at which the search for a free address continues are derived from the
+objects in the store.
 """
 
 from __future__ import annotations

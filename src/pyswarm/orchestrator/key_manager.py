@@ -1,7 +1,7 @@
 """Rotates the secret that the nodes of encrypted networks share.
 
-The secret is derived from a key that only managers have and from the number of the interval,
-counted from the Unix epoch. So the store needs only that number, and no further secret.
+The secret is derived from a key that only managers have and from the number of rotation intervals
+that have passed since the Unix epoch. So the store needs only that number, and no further secret.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Moves: a running task gets a successor on another node, and is shut down once the successor runs.
 
-Tasks leave a drained node in this way if the order is start-first (:mod:`~pyswarm.model.draining`).
-The other reason is a rebalance: its request marks each task with the node that it is to move to
-(``move_to``), and nothing moves without such a request.
+A task moves for one of two reasons. Either its node is drained and the order is start-first
+(:mod:`~pyswarm.model.draining`), or a rebalance request has marked it with a destination node
+(``move_to``). The swarm never rebalances without such a request.
 
 All state is in the tasks, so a new leader continues where the previous leader stopped. The
 successor names the task that it ``takes_over`` from, and both tasks run in the meantime. When the

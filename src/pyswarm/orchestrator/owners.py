@@ -4,8 +4,8 @@ Services and application objects are removed at once. A secret, config or networ
 as a service or task uses it, and its removal is retried whenever a service or task changes.
 
 If an object has to stay, its ``owner`` field is set to the name of its former owner, ``Kind/name``.
-A new object with that name becomes its owner. Otherwise, the new owner's controller would find and
-rely on an object that is about to disappear.
+A new object with that name becomes its owner. Without this rule, the new owner's controller would
+find and rely on an object that is about to be removed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""Tracks the address or port of the most recently created object that holds an address or port (a
-*holder*).
+"""Tracks the most recently allocated address or port, where the search for a free one continues.
 
-The search for a free address or port continues after the value that was allocated last. That
-position is not stored. It is derived from the newest remaining holder, so every manager computes
-the same position. New holders nearly always sort last, and dropped holders are skipped when a
-lookup reaches them.
+That position is not stored. It is derived from the newest remaining *holder* (an object that holds
+an address or port), so every manager computes the same position. Holders are kept in a sorted list.
+New holders nearly always sort last, and removed holders are skipped when a lookup reaches them.
 """
 
 from __future__ import annotations

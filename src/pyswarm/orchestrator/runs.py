@@ -1,4 +1,4 @@
-"""The slots of one iteration of a replicated job.
+"""Tracks which slots are in use during one run (*iteration*) of a replicated job.
 
 A slot is in progress (a task of it may still complete), over (a task completed, or the restart
 policy gave up), or free. A job may have too many slots to read them all for each task that ends, so

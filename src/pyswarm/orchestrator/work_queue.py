@@ -4,11 +4,11 @@ An object is in the queue at most once, however often it has changed, and is nev
 workers. An object that changes during its *call* (a run of the controller's function for that
 object) is queued again when the call is done.
 
-After a call has failed, a change to something *related*, which the object owns or watches, shortens
-the back-off. The failing call may itself have caused that change, though. So each source of changes
-has a back-off of its own, which grows whenever that source causes an early call. A source that
-changes after every call soon waits as long as the object does, whereas a source that has been quiet
-triggers a call at once.
+After a failed call, the object waits with back-off. A change to something *related*, which the
+object owns or watches, shortens that wait. The failing call may itself have caused that change,
+though. So each source of changes has a back-off of its own, which grows whenever that source causes
+an early call. A source that changes after every call soon waits as long as the object does, whereas
+a source that has been quiet triggers a call at once.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The handshake between members of a Raft group, and the peers that it refuses.
 
-A handshake contains a member's frame version, its id and the id of its disk. Two members exchange
-no other frames before the handshake. Like any frame it may be lost, so it is repeated; meanwhile
-the last few frames for the peer are queued.
+A handshake contains a member's frame version, its member id and the id of its storage. Two members
+exchange no other frames before the handshake. Like any frame it may be lost, so it is repeated;
+meanwhile the last few frames for the peer are queued.
 
 - A peer of *another version* is refused. It learns our version, so that both sides can report the
   cause. The first two fields of a handshake are the same in all versions.

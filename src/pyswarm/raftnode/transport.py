@@ -6,8 +6,9 @@ processes, with TLS if it is given SSL contexts. ``TcpTransport`` trusts everybo
 so across machines use contexts that verify both sides.
 
 Frames are sent at ``flush``: all frames of one round for a peer share one TLS write and one system
-call, in the caller's task. The commit of a single proposal takes four such hops, and a hop through
-other tasks and trio's own TLS stream costs more than a sync of the disk.
+call, in the caller's task. This matters because committing a single proposal takes four network
+hops, and a hop that passed through other tasks and trio's own TLS stream would cost more than a
+disk sync.
 """
 
 from __future__ import annotations

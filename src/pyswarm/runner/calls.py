@@ -1,4 +1,4 @@
-"""The protocol of ``cluster.call``: how arguments reach the task, and its reply the caller.
+"""The protocol of ``cluster.call``: how arguments reach the task, and how the reply gets back.
 
 The arguments arrive in a secret file. The reply is the task's last output, in base64 on marked
 lines, so it reaches the caller as logs do: straight from the node, and not through the Raft log.

@@ -1,4 +1,4 @@
-"""Determines the caller of a request.
+"""Tracks on whose behalf a request is made, so that the log can record its caller.
 
 A server sets :data:`client` in the task that serves a connection. Every request made for that
 connection inherits it, however many layers lie in between.

@@ -2,7 +2,7 @@
 
 The machine supplies the key in a ``WrapKeys`` effect, and a newer effect replaces an older effect.
 While the disk is full, wrapping is retried. A node that stops makes a last attempt, because a user
-who sees a new unlock key may stop the node at once, and the disk must then be locked with that key.
+may stop the node as soon as it has shown a new unlock key, and that key must then unlock the disk.
 """
 
 from __future__ import annotations

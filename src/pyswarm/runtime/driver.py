@@ -3,8 +3,8 @@
 Any thread may put inputs into the inbox. The driver takes them out in order (``gather`` may combine
 several inputs into one), steps the machine, and hands each effect to ``perform``, which must not
 wait. With an empty inbox it sleeps until the next input or the machine's next deadline. While it
-sleeps, :meth:`Driver.act` steps the machine in the caller's task, because a task switch costs more
-than many steps.
+sleeps, :meth:`Driver.act` can step the machine directly in the caller's task. This avoids a task
+switch, which often costs more than the step itself.
 
 The swarm may share its program's loop, and a busy loop delays heartbeats. So the driver measures
 how late it wakes and reports it (``on_lag``).

@@ -1,4 +1,4 @@
-"""A node's identity in its network: its address and, over TLS, its certificate.
+"""Gets a starting node its network address and, over TLS, its certificate.
 
 A :class:`Location` reserves an address before the node runs. Over TLS it also has the node's
 certificate, which the node keeps in its own state.

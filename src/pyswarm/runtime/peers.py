@@ -1,4 +1,4 @@
-"""The peers of ``Cluster.form``: their addresses, and a survey of their states."""
+"""Resolves the addresses of the peers of ``Cluster.form``, and asks each peer for its state."""
 
 from __future__ import annotations
 

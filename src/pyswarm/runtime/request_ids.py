@@ -6,9 +6,10 @@ repeats it on the next node. The leader applies each request id once, and answer
 its record. So the requests of a call get ids that depend only on the call, on the kind of request
 and on its object. They do not depend on their order alone, since requests can be concurrent.
 
-A method also reads, to check its arguments and to choose its requests. If a repetition saw the
-effects of the first execution, it would fail its own version check, or choose other requests. Until
-it has repeated a request that was applied, it therefore reads the state from before that request.
+A method also reads, to check its arguments and to choose its requests. If a repeated call saw the
+effects of its first execution, it would fail its own version check, or choose other requests. So a
+repeated call reads an earlier state of the store: the state just before the first applied request
+that it has not yet sent again.
 """
 
 from __future__ import annotations

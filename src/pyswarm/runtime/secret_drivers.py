@@ -1,14 +1,15 @@
-"""Secrets and configs from the program's own functions: from a vault, a key service, a file.
+"""Secret drivers: application functions that fetch secrets and configs, for example from a vault.
 
 A driver is called with a :class:`DriverRequest` and returns bytes or a string; it may be a
 coroutine function (awaited in the application's loop) or a plain function (called in a thread). The
 leader's runtime calls it when a node gets its first task that needs the payload (on the leader's
 own node, for every task). So every manager needs the driver.
 
-A turn never waits for a driver: the message to the agent leaves the machine with the driver's name
-in place of the payload, and waits *here*, as do all later messages to that agent, so that they stay
-in order. If a driver fails, or takes longer than :data:`DRIVER_SECONDS_MAX`, only the tasks that
-need its payload are rejected, with the reason. A driver's payloads are never stored or shown.
+A turn never waits for a driver. The machine emits the message to the agent with the driver's name
+in place of the payload, and this module holds the message until the driver returns. Later messages
+to that agent are queued behind it, so that they stay in order. If a driver fails, or takes longer
+than :data:`DRIVER_SECONDS_MAX`, only the tasks that need its payload are rejected, with the reason.
+A driver's payloads are never stored or shown.
 """
 
 from __future__ import annotations

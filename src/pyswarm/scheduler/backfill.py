@@ -5,9 +5,9 @@ task reserves a node if it would fit there without the jobs, the tasks of lower 
 *later work*: slots that first asked for room after the task began to wait. Later work then gets
 only what the reservation leaves free, as with backfill in Slurm.
 
-A task therefore delays no other task if older services occupy the room that it needs, or if it fits
-on no node. When those services are gone, it needs to wait only for the tasks that have overtaken it
-until then.
+So a task reserves nothing, and delays no other task, if it fits on no node or if older services
+occupy the room that it needs. Once those services are gone, it waits only for the tasks that
+overtook it in the meantime.
 
 A node on which only jobs must end is preferred, since jobs are certain to end. Among such nodes, a
 task keeps the node that it has reserved already, or else takes the node with the smallest shortage

@@ -1,5 +1,7 @@
-"""Measures the demand of the placed tasks for generic resources, such as GPUs: the CPUs and memory
-that they need with each unit, and the nodes that their constraints require.
+"""Measures what else tasks need when they use a generic resource, such as a GPU.
+
+For the placed tasks, it records the CPUs and memory that they need per unit of the resource, and
+the nodes that their constraints require.
 
 The figures are rounded to their leading binary digits. They then change rarely, which lets the
 scheduler keep the scores that depend on them. They are derived from the placed tasks alone, so a

@@ -1,4 +1,4 @@
-"""Calls custom filters and strategies, contains their failures, and observes what they read.
+"""Calls custom filters and strategies, handles their exceptions, and records what they read.
 
 A plug-in gets proxies of the node and the group, which record the attributes that it uses. That
 tells the scheduler how long an answer stays valid (:class:`Scope`), without a declaration that

@@ -1,9 +1,9 @@
 """Finds room for waiting tasks by waiting for stopping tasks and by preempting *victims*.
 
-On each node, all tasks of lower priority are left out. If the waiting task then fits, they are put
-back one by one, starting with the highest priority, as long as it still fits. The rest are the
-victims, and each victim is exchanged for a smaller task if that frees enough room. A gang is one
-victim, which frees room on all its nodes.
+For each node, the search first assumes that all tasks of lower priority are gone. If the waiting
+task then fits, those tasks are put back one by one, starting with the highest priority, as long as
+it still fits. The rest are the victims, and each victim is exchanged for a smaller task if that
+frees enough room. A gang is one victim, which frees room on all its nodes.
 
 The best node is the node whose most important victim has the lowest priority, so a node that needs
 no victims comes first. Ties are broken by the service's placement preferences, recent failures and

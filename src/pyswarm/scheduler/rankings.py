@@ -1,4 +1,7 @@
-"""The scheduler's caches: nodes in order for each shape and group, within a memory budget."""
+"""Caches the ranking of nodes for each shape and group of tasks, within a memory budget.
+
+:mod:`pyswarm.scheduler` defines the terms *shape* and *group*.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``cluster.address``: where a client reaches one replica."""
+"""Implements ``cluster.address``, which returns the host and port at which a task serves."""
 
 from __future__ import annotations
 

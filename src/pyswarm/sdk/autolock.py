@@ -1,9 +1,9 @@
 """Autolock: nobody can read a manager's disk without an unlock key, which the user keeps.
 
-While autolock is on, the swarm object holds the unlock key, so every manager can show it, and it
-wraps the data keys on every manager's disk. A manager that restarts needs it:
-``Cluster.open(state_dir, unlock_key=...)``. Key material is drawn here and travels in the request,
-because transactions have no access to secure randomness.
+While autolock is on, the unlock key encrypts the data keys on every manager's disk. It is stored in
+the swarm object, so every running manager can show it. A manager that restarts must be given the
+key: ``Cluster.open(state_dir, unlock_key=...)``. Key material is generated here and travels in the
+request, because transactions have no access to secure randomness.
 """
 
 from __future__ import annotations

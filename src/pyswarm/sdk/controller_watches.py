@@ -1,5 +1,8 @@
-"""The ``watches`` of a controller, which trigger calls when nodes, services or objects change that
-the controller's objects do not own."""
+"""Implements the ``watches`` argument of a controller.
+
+A watch makes the controller reconcile its objects when something that they do not own changes: a
+node, a service, or an object of another kind.
+"""
 
 from __future__ import annotations
 

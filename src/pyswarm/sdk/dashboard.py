@@ -1,5 +1,7 @@
-"""The result of ``cluster.web()``. It is separate from the server, which needs the extra
-``web``."""
+"""The handle that ``cluster.web()`` returns.
+
+It is defined apart from the server, because importing the server needs the ``web`` extra.
+"""
 
 from __future__ import annotations
 

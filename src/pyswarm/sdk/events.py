@@ -1,8 +1,8 @@
-"""Events: each committed change, as this member applies it, down to single tasks.
+"""The stream of events: every committed change, including those of tasks, as this node applies it.
 
-An event is one object's change with its reason. All changes of one log entry come together, in
-order, and the last has ``is_last``: a program that stores the version of an event with ``is_last``
-can resume after it on any manager. Events hold no keys, tokens or payloads.
+An event is one object's change with its reason. The events of one log entry arrive together and in
+order, and the last one has ``is_last`` set. A program that stores the version of such an event can
+resume from there on any manager. Events hold no keys, tokens or payloads.
 """
 
 from __future__ import annotations

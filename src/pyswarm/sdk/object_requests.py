@@ -1,4 +1,4 @@
-"""The untyped side of an application's objects: what runs in the node, or in a daemon.
+"""The operations on an application's objects that run in the node's process, on plain data.
 
 The application's classes exist only in its own process. :mod:`pyswarm.sdk.objects` converts them
 there, and calls the methods here with plain data.

@@ -1,5 +1,4 @@
-"""A manager's view of the Raft log: its own progress, its followers' progress, and its disk's
-state."""
+"""The types that describe the state of a manager's Raft log, its followers and its disk."""
 
 from __future__ import annotations
 

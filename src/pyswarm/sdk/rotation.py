@@ -2,12 +2,12 @@
 
 This automates the manual steps of Docker's guide. A payload never changes, so a new version is a
 new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each service that uses the old
-version gets the new one under the *same target* in one rolling update; until its task is replaced,
-it keeps the old file. The old version is removed once no service uses it.
+version gets the new one under the *same target* in one rolling update; each task keeps the old file
+until it is replaced. The old version is removed once no service uses it.
 
-A rotation that fails after it has updated a service leaves its new version in place, possibly with
-services whose update to it is paused. The next rotation moves services from the old version and
-from all later ones.
+A rotation that fails after it has updated a service leaves the new version in place, and the
+updates of some services may stay paused. The next rotation therefore updates the services that use
+the old version or any later version.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Reads the payload of a secret or config from bytes, text, a file or a stream.
+"""Resolves arguments that refer to the caller's files: payloads, and the sources of bind mounts.
 
-It stops reading just above the size limit, so a file of any size does no harm. No error shows the
-payload, or anything else that was passed by mistake.
+The payload of a secret or config is read from bytes, text, a file or a stream. Reading stops just
+above the size limit, so a huge file does no harm. No error shows the payload, or anything else that
+was passed by mistake.
+
+The relative source of a bind mount is made absolute, because the nodes do not know the caller's
+working directory.
 """
 
 from __future__ import annotations

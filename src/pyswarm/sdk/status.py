@@ -1,4 +1,4 @@
-"""A node's own view of itself and its swarm, without asking any other node."""
+"""The types in which a node reports its own view of itself and its swarm."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The progress of an update, for display: slots, and the last monitor period.
+"""Reports the progress of a rolling update, for display.
 
-The steps have the same information as the output of ``docker service update``: overall progress,
-the state of each slot, ``verify: …`` once all tasks run, and the outcome. Each step is a value; the
-caller draws it.
+Each :class:`UpdateStep` has the same information as the output of ``docker service update``: the
+overall progress, the state of each slot, ``verify: …`` once all tasks run, and the outcome. The
+steps are plain values, which the caller renders.
 """
 
 from __future__ import annotations

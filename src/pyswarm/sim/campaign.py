@@ -1,4 +1,4 @@
-"""Runs the histories of many seeds, and summarizes their results."""
+"""Runs one simulation for each of many seeds, and summarizes the results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Describes the faults of a history, as quantities with units that are drawn from a seed.
+"""The fault settings and random decisions of one simulated run (a *history*), drawn from a seed.
 
 A ``Faults`` object has the faults of one history. ``Faults.drawn(rng)`` gives each history its own
 mixture of faults, sometimes a mild one, so that a campaign covers combinations that nobody would

@@ -1,8 +1,8 @@
 """The data keys of one directory, and the key that wraps them.
 
-Everything that a node writes is sealed under a *data key*, which the node generates itself and
-identifies by a number. The file ``keys`` holds the ring of data keys: in clear (mode 0600) while
-autolock is off, and wrapped by the *key-encryption key* (the swarm's unlock key, see
+Everything that a node writes is encrypted (*sealed*) with a *data key*, which the node generates
+itself and identifies by a number. The file ``keys`` holds the ring of data keys: in clear (mode
+0600) while autolock is off, and wrapped by the *key-encryption key* (the swarm's unlock key, see
 ``secretstore``) while it is on. Changing the unlock key rewrites only this small file, atomically.
 
 ``kek_version`` is the version of the swarm object that the wrapping key came from: a key of an

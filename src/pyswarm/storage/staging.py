@@ -1,10 +1,10 @@
 """Creates directories atomically: each is built under a temporary name, and then renamed.
 
 A killed process leaves its partial directory, or *part* (``TARGET.xxxxxxxx.part``), which the next
-process with the same target removes. It removes only parts that are certainly abandoned: each
-contains a file that its creator has locked (``flock``), and the kernel releases the lock when the
-process ends, for whatever reason. A directory of such a name without that file belongs to somebody
-else.
+process with the same target removes. Only parts that are certainly abandoned are removed. Each part
+contains a file that its creator has locked (``flock``), and the kernel releases the lock when that
+process ends, for whatever reason. A directory with a matching name but without that file was not
+created by pyswarm, and is left alone.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Secondary indexes: from a key to the ids of the objects with that key.
 
-Most keys have one object (a service name, a slot), and some have thousands (a service, a node). A
-bucket is therefore the bare id while it holds only one object, and otherwise a dict used as an
-ordered set: a hundred thousand dicts of one element would take more memory than the tasks
-themselves.
+Most keys have one object (a service name, a slot), and some have thousands (a service, a node). The
+value for a key (its *bucket*) is therefore a plain id if there is only one object, and otherwise a
+dict that is used as an ordered set. A hundred thousand dicts of one element would take more memory
+than the tasks themselves.
 
 An index is a pure function of the rows. Rarely used indexes are built on first use and then
 maintained.

@@ -1,8 +1,8 @@
 """Request records: which requests were applied, so that a retry is not applied again.
 
-The entry of a request contains its record, which is kept for ten minutes of cluster time; at most
-65,536 are kept. Records are created in order of time and never updated, so their table begins with
-the oldest, and expiry never reads the others.
+The log entry of a request contains its record, which is kept for ten minutes of cluster time; at
+most 65,536 are kept. Records are created in order of time and never updated, so their table begins
+with the oldest, and expiry never reads the others.
 """
 
 from __future__ import annotations

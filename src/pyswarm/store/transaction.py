@@ -2,9 +2,9 @@
 
 The committed state is not touched. Each kind has an overlay from id to net change, and queries read
 the rows with the overlay on top. A log has every write in order: reconcilers read it
-(:meth:`Transaction.changes_since`), and rolling back to a savepoint undoes it from the end. Indexes
-are not written. A query by index applies the log to a small delta, from where the last query
-stopped, so a turn that only writes does not pay for indexes.
+(:meth:`Transaction.changes_since`), and rolling back to a savepoint undoes it from the end. Writes
+do not update the indexes. Instead, each query by index first applies the writes since the previous
+query to a small delta index. A turn that only writes therefore spends no time on indexes.
 """
 
 from __future__ import annotations

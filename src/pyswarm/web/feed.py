@@ -1,12 +1,12 @@
-"""Follows a swarm for all browsers that show it, as long as there are any.
+"""Sends a swarm's state and changes to the browsers that have the dashboard open.
 
 One task lists the objects, reads their events and puts them into an :class:`Overview`. A few times
 a second it sends what changed to every viewer. It starts with the first viewer and ends some
 seconds after the last one.
 
-Without a leader, the feed sends this manager's own copy of the state. The status, which viewers get
-every two seconds, tells them since when that copy may be outdated. A viewer that gets no status
-treats its state as outdated too.
+Without a leader, the feed sends this manager's own copy of the state. Every two seconds, viewers
+get a status message that says how long this copy may have been outdated. A viewer that gets no
+status treats its state as outdated too.
 """
 
 from __future__ import annotations

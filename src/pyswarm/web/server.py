@@ -3,8 +3,8 @@
 On a loopback address, all programs of this host can read the dashboard. On other addresses, it is
 served only over TLS and below a secret path: the token is a part of the address, so that links,
 events and scrapes work without cookies and headers. Pages of other sites in the same browser cannot
-read it: the ``Host`` header must be an address or the name that the dashboard is served under, and
-no header allows other origins to read an answer.
+read it. The ``Host`` header must be an IP address or the dashboard's own host name, which prevents
+DNS rebinding, and responses have no CORS headers.
 """
 
 from __future__ import annotations

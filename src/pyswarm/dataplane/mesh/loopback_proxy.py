@@ -1,9 +1,9 @@
 """Proxies at the loopback addresses that stand for overlay addresses on this host.
 
 One proxy listens at each address and port that :mod:`pyswarm.network.loopback_rules` lists. Such a
-proxy prevents programs of this host from binding the same port at the wildcard address. So before a
-task starts whose service is known to bind the wildcard address, the proxies at its ports are closed
-for a moment, and the task binds them first.
+proxy prevents programs of this host from binding the same port at the wildcard address. So if a
+service is known to bind the wildcard address, the proxies at its ports are closed briefly while one
+of its tasks starts, which lets the task bind first.
 """
 
 from __future__ import annotations

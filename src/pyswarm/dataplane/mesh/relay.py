@@ -1,9 +1,10 @@
 """Joins two sockets: data received from one is sent to the other.
 
-Data goes straight to the other side's socket. Large reads stay in the kernel where it can splice,
-or pass through one buffer that all connections share. Only data that a slow reader does not accept
-is copied, once, and nothing more is read for that reader until this data is sent. Half-closed
-connections are supported: the relay closes when both directions have ended, or at the first error.
+Data goes straight to the other side's socket. Large transfers use ``splice(2)`` where it is
+available. Other data passes through one buffer that all connections share. Only data that a slow
+reader does not accept is copied, once, and nothing more is read for that reader until this data is
+sent. Half-closed connections are supported: the relay closes when both directions have ended, or at
+the first error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The networks of one node in the kernel: a namespace with a bridge and a VXLAN link for each.
+"""A node's *fabric*: a network namespace with a bridge and a VXLAN link for each overlay network.
 
 The node holds the only reference to that namespace, so the kernel removes everything in it when the
 node ends, in whatever way. The host sees only the gateway (:mod:`.gateway`), so overlay addresses

@@ -1,9 +1,9 @@
 """Enables IPv4 forwarding on the host while any node there needs it.
 
-Several processes may run nodes on one host, and any of them may be killed. So the kernel itself
-keeps the record that forwarding was off: an nftables table, whose name holds what is needed to
-restore the setting, and whose rules keep the host from routing other hosts' traffic. The last node
-to stop restores the setting and deletes the table.
+Several processes may run nodes on one host, and any of them may be killed. So the fact that
+forwarding was off is recorded in the kernel, as an nftables table. The table's name encodes what is
+needed to restore the setting, and its rules keep the host from routing other hosts' traffic. The
+last node to stop restores the setting and deletes the table.
 
 All functions act on the calling thread's network namespace.
 """

@@ -1,4 +1,7 @@
-"""The kernel's side of a node's networks: the fabric, and the gateway to the host."""
+"""Applies a node's network rules to the kernel, and connects tasks to their networks.
+
+It combines the overlay networks (:mod:`.fabric`) with the route to the host (:mod:`.gateway`).
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """A node's overlay networks: keeps the kernel in the state that the leader's messages describe.
 
-Each message becomes rules (:mod:`pyswarm.network.overlay`), and their difference to the rules in
-force is applied. A task that uses a network gets a network namespace with an interface for each of
-its networks, and another interface to the outside (:meth:`TaskNetworks.attach`).
+Each message becomes rules (:mod:`pyswarm.network.overlay`), and only the differences from the
+current rules are applied. A task that uses a network gets a network namespace with an interface for
+each of its networks, and another interface to the outside (:meth:`TaskNetworks.attach`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The process that keeps the network namespaces of an ordinary user's tasks.
+"""The helper process that holds the network namespaces of an unprivileged node's tasks.
 
 ``unshare`` starts a Python interpreter in new user and network namespaces, where it has root's
 rights, and this file's source is its program. If tasks have survived an earlier node, it gets a

@@ -1,4 +1,4 @@
-"""Facts that a host reports about itself, and a registry about images."""
+"""The values that describe a host (for ``info`` and ``version``) and an image in a registry."""
 
 from __future__ import annotations
 

@@ -2,9 +2,9 @@
 
 A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. These values
 are the arguments of ``HostOperation(verb, arguments)`` in :mod:`pyswarm.docker.api.operations`;
-:class:`pyswarm.daemon.Host` performs them. The messages are the Docker Engine's, except that they
-name pyswarm's commands outside the Engine API. There, each :class:`HostRefusal` is *service
-unavailable* (503), whatever its code.
+:class:`pyswarm.daemon.Host` performs them. The error messages are the Docker Engine's, but outside
+the Engine API they name pyswarm's commands. In the Engine API, each :class:`HostRefusal` is
+*service unavailable* (503), whatever its code.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The state of this node: its tasks as containers, their logs and usage, and its networks.
+"""The values that describe this node's containers, exec commands, resource usage and networks.
 
 The runtime creates these values for the handlers of containers, images and volumes. Clients know a
 task as a container with an id of 64 hexadecimal digits. If the executor runs containers, this is

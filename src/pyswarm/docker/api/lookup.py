@@ -1,7 +1,7 @@
-"""Finds objects by id or name, and has the filters that all lists share.
+"""Finds objects by id or name, and implements the filters that all lists share.
 
 A reference is an exact id, else an exact name, else a unique prefix of an id. The engine resolves
-it before it calls the managers, so these errors have no prefix.
+it before it calls the managers, so these errors lack the prefix ``rpc error: …``.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
 """Reads the log of a container, or of a task of a Docker swarm, without gaps or repeated lines,
-even if the engine ends in the middle.
+even if the engine restarts meanwhile.
 
 A stream that broke is opened again from the time of the last frame. Podman's log times have whole
-seconds, so as many frames are skipped as have already come with that time. An engine that is
-stopped cleanly ends its streams as if the containers had ended, so it is asked whether they have.
+seconds, so the reader counts the frames that it has received for that second, and skips as many. An
+engine that shuts down cleanly closes its streams as if the containers had ended, so the reader asks
+the engine whether they really have.
 
 Podman's followed stream is reliable only while its container runs (4.3, ``container_log.go``). It
 drops the lines that were not read 250 ms after the end, and it stays open forever if the container
-ends while it is being opened. So what arrives counts only if the container still runs afterwards,
-and the rest is read without ``follow``.
+ends while it is being opened. So lines from that stream are used only if the container is still
+running after they arrive. The rest of the log is read without ``follow``.
 """
 
 from __future__ import annotations

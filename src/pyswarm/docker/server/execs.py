@@ -1,7 +1,7 @@
 """Stores the commands that clients run beside tasks of this node (``docker exec``), by id.
 
-A command is created, started once, and forgotten some minutes after its end, or after its creation
-if it never started; sooner if there are too many.
+A command is created and then started once. Its record is deleted a few minutes after the command
+ends, or after its creation if it never starts. Records are deleted sooner if there are too many.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 Requests about swarm mode are answered here. A few requests are about both (``info``, ``events`` and
 the routes of :mod:`.combined.routes`), and get one merged answer. All other requests are for the
 engine. For these, the client's connection is *joined* to a connection to the engine: bytes are
-copied in both directions, so that whatever the two agree on works, now and in later versions:
-``build``, ``exec -it``, ``logs -f``, ``load``.
+copied in both directions, so every protocol between client and engine works, including future ones.
+Examples are ``build``, ``exec -it``, ``logs -f`` and ``load``.
 
 A joined connection ends with its answer, since the next request may not be for the engine.
 """

@@ -1,9 +1,9 @@
 """Runs tasks as containers of Docker, Podman or any other engine with the Docker Engine API.
 
-A label names the task of each container, so that this executor, its node after a restart and
-``docker ps`` can find it. The engine is the source of truth; the executor keeps only what it was
-given. The node or the engine may crash between any two requests, so a retried operation continues
-where the first attempt stopped.
+Each container has a label that names its task. This executor, a restarted node and ``docker ps``
+all find the container by that label. The engine is the source of truth; the executor keeps only
+what it was given. The node or the engine may crash between any two requests, so a retried operation
+continues where the first attempt stopped.
 
 Once a mutating request is sent, cancellation waits a limited time for the response
 (:func:`.mutations.shield_request`).

@@ -1,4 +1,4 @@
-"""The engine's networks that stand for node-local networks of the swarm, such as bridges.
+"""Manages the engine networks that implement the swarm's node-local networks, such as bridges.
 
 As in Docker, a node creates such a network when its first container needs it, and removes it after
 the last one. It has the name of the swarm's network, and a label with that network's id.

@@ -1,13 +1,13 @@
 """Keeps secrets and configs in the memory of the engine's host until their container has started.
 
 They are files in a tmpfs, each bind-mounted at its target in the container. As soon as the
-container runs, they are unlinked, and the kernel keeps the contents for the container alone:
-nothing on the host leads to them any more, whatever happens to the node. An engine on another host
+container runs, they are unlinked, and the kernel keeps the contents for the container alone: no
+path on the host leads to them any more, whatever happens to the node. An engine on another host
 cannot see them.
 
-Docker binds all sources again for each ``docker cp``, and fails if one is missing. So a placeholder
-takes each name. It is a socket, not an empty file: a container that somebody starts again by hand
-must not read an empty password.
+Docker binds all sources again for each ``docker cp``, and fails if one is missing. So each unlinked
+file is replaced by a placeholder. It is a socket, not an empty file: a container that somebody
+starts again by hand must not read an empty password.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Lets a supervisor outlive its node and connect to the next one (live restore).
 
-The zygote receives this file as source code, so it uses only the standard library.
+The zygote (:mod:`.zygote`) receives this file as source code, so it uses only the standard library.
 
 The supervisor listens at a socket in its task's *live directory* before it starts the task. A node
 finds a task through that socket and never through a process id, which could have been reused. The

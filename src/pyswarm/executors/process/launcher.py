@@ -5,7 +5,8 @@ that lives as long as the executor: its parent-death signal is bound to the *thr
 it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
 with it, except under live restore.
 
-A few supervisors whose jobs have ended are kept, so that later tasks can reuse them.
+When the task of a ``run`` or ``call`` ends, its supervisor may be kept idle, so that a later task
+can reuse it.
 """
 
 from __future__ import annotations

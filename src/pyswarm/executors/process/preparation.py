@@ -1,4 +1,4 @@
-"""Turns a task into the instructions for its supervisor, and creates what it needs on the host."""
+"""Turns a task into the instructions for its supervisor, and prepares the host for it."""
 
 from __future__ import annotations
 

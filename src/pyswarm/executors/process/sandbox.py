@@ -1,9 +1,9 @@
 """Builds a task's sandbox in its own namespaces: mounts, files, host name and sysctls.
 
-The process that forks supervisors receives this file as source code, and its functions are called
-in the task's own process, before its program: so it uses only the standard library. Everything that
-it creates belongs to namespaces that end with the last process in them, so nothing of it can be
-left on the host, however the task or its node ends.
+The zygote (:mod:`.zygote`) receives this file as source code, so it uses only the standard library.
+Its functions run in the task's own process, before the task's program starts. Everything that they
+create belongs to namespaces that end with their last process, so nothing is left on the host,
+however the task or its node ends.
 
 A mount's target that does not exist on the host is not created there. Instead, a small tmpfs covers
 the target's parent, with every entry of the parent bind-mounted into it (:meth:`_Tree.cover`); what

@@ -1,9 +1,9 @@
 """Plans a task's mounts, files and host name, with or without a sandbox.
 
-A node that may create namespaces (root) gives a task that needs any of this a mount namespace, in
-which volumes, binds, tmpfs, secrets, configs, ``/etc/hosts`` and ``/etc/resolv.conf`` are at their
-targets (:mod:`pyswarm.executors.process.sandbox`). On other nodes ``PYSWARM_MOUNT_<n>`` tells a
-task where its n-th mount is; a task that needs more is rejected.
+If the node may create namespaces (as root), a task that needs any of these gets a mount namespace,
+in which volumes, binds, tmpfs, secrets, configs, ``/etc/hosts`` and ``/etc/resolv.conf`` are at
+their targets (:mod:`pyswarm.executors.process.sandbox`). On other nodes ``PYSWARM_MOUNT_<n>`` tells
+a task where its n-th mount is; a task that needs more is rejected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Replaces an expired certificate, which no peer accepts in a TLS handshake.
+"""Replaces an expired certificate. Normal renewal fails, because peers reject it in the handshake.
 
 A manager has the swarm's certificate authority in its store, so it signs its own certificate and
 needs no quorum. Any other node connects to a manager without a certificate, as a joining node does.

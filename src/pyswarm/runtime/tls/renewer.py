@@ -2,8 +2,8 @@
 
 A :class:`Renewer` renews the node's own certificate: at a random point of its validity, as soon as
 the node's role changes, and when the leader asks for it because the root is being replaced. It also
-follows the leader's list of trusted roots. That list comes with the session and not from a
-manager's own store, which may be far behind after a start; a node that trusted only an old root
+follows the leader's list of trusted roots. Even a manager takes that list from its session with the
+leader. Its own store may be far behind after a start, and a node that trusted only an old root
 could never connect to catch up. If the certificate has expired, see :mod:`.expiry`.
 """
 

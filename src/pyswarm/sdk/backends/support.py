@@ -1,7 +1,8 @@
 """The table of what each backend supports.
 
-A backend supports everything except the features in its row. The row says how a call that needs
-such a feature is refused. Features without a refusal are extras, which the SDK leaves out.
+A backend supports everything except the features listed in its row. For each of these, the row
+gives the error for a call that needs the feature. If it gives no error, the feature is optional,
+and the SDK works without it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Services that choose their neighbours and nodes, while nodes change their labels and are drained.
+"""Services with constraints on nodes and on other services, while nodes are relabelled and drained.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="placement"``). The services
 have fixed names, so that they can refer to each other, and constraints of every form. Some of their

@@ -2,9 +2,8 @@
 
 Docker never shows a secret's payload. Its labels are visible to all who may query the engine, and
 end up in backups and dashboards, so a plain digest there would let anybody test passwords. The
-digest therefore has a key that is known only to those who can read the secret anyway: the managers'
-join token, with which a node becomes a manager. It covers the name, so equal secrets have different
-digests.
+digest is therefore keyed with the manager join token, since whoever has that token can read the
+secret anyway. The digest also covers the secret's name, so equal payloads have different digests.
 
 A rotation of the token invalidates every digest. In that case, and if the docker CLI has rewritten
 the labels, the engine itself compares the payloads: it accepts an update of a secret's labels that

@@ -1,7 +1,8 @@
 """Helpers for all conversions: empty fields, durations and common parts of objects.
 
-Go omits a field if it is empty (*omitempty*) or if its pointer is nil. Both are functions with
-keywords here, so that the code for an object reads like Go's struct.
+Go omits a field if it is empty (*omitempty*) or if its pointer is nil. Each of the two rules is a
+function here, which takes the fields as keyword arguments, so that the code for an object reads
+like Go's struct.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Describes a constructor's call as data, so that the node's process can repeat it.
+"""Serializes a call of a ``Cluster`` constructor, so that the node's process can repeat it.
 
 Arguments are pickled, and travel only from a process to its own child. Functions and classes are
 pickled by name, so the child must be able to import them; other objects are copied.

@@ -1,4 +1,8 @@
-"""Starts a node's process, and finds out what kind of process the application is."""
+"""Starts the node's child process.
+
+It also detects whether the application is a worker of a server such as gunicorn, and whether a
+process is a container's main program.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """The calls by which an application supervises its node's process.
 
-They use the control protocol, on a second socket that the process serves from its start. So errors
-and log records arrive while the node is still starting, and other clients of the node's own socket,
-such as a command, do not keep the process alive.
+They use the control protocol, on a second socket that the process serves as soon as it starts. The
+separate socket has two benefits: errors and log records arrive while the node is still starting,
+and clients of the node's main socket, such as the CLI, do not keep the process alive.
 """
 
 from __future__ import annotations

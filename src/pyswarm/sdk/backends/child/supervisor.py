@@ -1,9 +1,9 @@
 """Keeps a node's process running for the duration of a block, and uses the node as a client.
 
-The client that acquires the lock in the meeting directory starts the process, which inherits the
-lock. When the process dies, the lock is free again and one of the clients restarts the node, while
-calls wait. The meeting directory is the state directory with ``shared=True``, and a temporary one
-otherwise.
+The client that acquires the lock in the rendezvous directory (:mod:`pyswarm.control.meeting`)
+starts the process, which inherits the lock. When the process dies, the lock is free again and one
+of the clients restarts the node, while calls wait. The rendezvous directory is the state directory
+with ``shared=True``, and a temporary one otherwise.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Adapters that stand in for a node's own parts on a Docker swarm: a manager's engine has the logs
-of all tasks and queries registries."""
+"""Task logs and image resolution for a swarm that Docker runs.
+
+A pyswarm node does both itself. These adapters offer the same interfaces, and ask the engine of a
+Docker manager instead.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Reads a swarm from a manager's engine, part by part, and sends changes to it.
 
-An engine whose swarm has no leader delays each answer by some 20 seconds. So a request that takes
-too long is given up and the engine is pinged: the error says whether the engine or the leader is
-missing.
+An engine whose swarm has no leader delays each answer by some 20 seconds. So if a request takes too
+long, this module cancels it and pings the engine. The error then says whether the engine is
+unreachable or the swarm has no leader.
 """
 
 from __future__ import annotations

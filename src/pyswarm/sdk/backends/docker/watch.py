@@ -2,7 +2,8 @@
 
 Engines send events for services, nodes, networks, secrets and configs, but not for tasks. So after
 an event, its object and that object's tasks are read again. While a caller waits for any change,
-the whole swarm is polled, as often as its size allows. A broken event stream is reopened.
+the whole swarm is polled, at an interval that grows with its size. A broken event stream is
+reopened.
 """
 
 from __future__ import annotations

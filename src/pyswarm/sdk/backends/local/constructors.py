@@ -1,7 +1,7 @@
 """Turns the arguments of the constructors of ``Cluster`` into the steps that start a node.
 
-This is separate from ``Cluster`` because a node's own process does it too. Each function checks its
-arguments and raises ``InvalidArgument`` before anything runs.
+This is separate from ``Cluster`` because the child process of ``own_process=True`` needs the same
+steps. Each function checks its arguments and raises ``InvalidArgument`` before anything runs.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 :mod:`pyswarm.node.formation` makes the decision, and this module does the I/O. While a replica has
 no state, it answers its peers at the node's address, with a temporary certificate. Once its node
-runs, the node's own endpoint answers them, and the replica surveys its peers again whenever it has
-lost its leader, since they may all have moved.
+runs, the node's own endpoint answers them, and the replica asks its peers again whenever it has
+lost its leader, since all their addresses may have changed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs a prepared node for the duration of an ``async with`` block.
 
-Leaving the block, by its end or by cancellation, stops the node: its tasks end within their grace
-periods, its disk is closed, its executor leaves nothing behind.
+Leaving the block, normally or by cancellation, stops the node. Its tasks end within their grace
+periods, its storage is closed, and its executor cleans up.
 """
 
 from __future__ import annotations
