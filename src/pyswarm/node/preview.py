@@ -170,11 +170,19 @@ class Preview:
         tasks = filter(None, map(self.store.task, self._unreported))
         return [task for task in tasks if _will_report(self.store, task)]
 
-    def report(self, task_ids: Iterable[str], *, not_before: float = 0.0) -> None:
+    @property
+    def now(self) -> float:
+        """The time of the next turn."""
+        return self._now
+
+    def wait_until(self, time: float) -> None:
+        """Let time pass without running a turn."""
+        self._now = max(self._now, time)
+
+    def report(self, task_ids: Iterable[str]) -> None:
         """Run a turn in which only these tasks start or stop."""
         others, self._unreported = self._unreported, dict.fromkeys(task_ids)
         others = {id: None for id in others if id not in self._unreported}
-        self._now = max(self._now, not_before)
         self.turn()
         self._unreported |= others
 

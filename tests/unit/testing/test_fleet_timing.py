@@ -50,6 +50,17 @@ def test_nodes_that_fail_together_are_noticed_in_any_order():
     fleet.ignoring_timing().assert_survives(any_of="zone")
 
 
+def test_a_restart_delay_may_end_between_the_losses_of_two_nodes():
+    """A replacement on a failed node that is not yet noticed moves on only after its delay."""
+    nodes = [p.node(f"n{number}", cpus=cpus) for number, cpus in enumerate([6, 6, 6, 4, 4, 4])]
+    needs = {"a": (1, 2), "b": (2, 3), "c": (2, 1), "d": (2, 1)}
+    services = [p.service(name, replicas=n, reserve_cpu=cpus) for name, (n, cpus) in needs.items()]
+    fleet = p.fleet(nodes, services).settled()
+    assert fleet.lose("n0").lose("n2").lose("n1").missing == {"b": 1}
+    with pytest.raises(AssertionError, match=r"depends on timing.*the restart delay of \S+ ends"):
+        p.assert_placed(fleet.lose("n0", "n1", "n2"), "b")
+
+
 def test_the_weakest_point_and_the_capacity_are_those_of_the_worst_order():
     nodes = [p.node("a", cpus=3), p.node("b", cpus=3), p.node("c", cpus=2), p.node("d", cpus=1)]
     services = [p.service("large", reserve_cpu=2), p.service("small", reserve_cpu=1)]

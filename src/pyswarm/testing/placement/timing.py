@@ -1,8 +1,8 @@
 """Searches the outcomes that a swarm can reach when events happen in a different order.
 
-A preview lets all tasks start and stop at once. In a swarm they take their time, and nodes that
-fail together are noticed one by one. Room goes to a waiting task as soon as it is free, so these
-orders can decide where tasks run, and whether they run at all.
+A preview lets all tasks start and stop at once. In a swarm they take their time, nodes that fail
+together are noticed one by one, and delays end in between. Room goes to a waiting task as soon as
+it is free, so these orders can decide where tasks run, and whether they run at all.
 
 The search branches wherever there is a choice of the events that happen next, alone or together. It
 continues from each state of the swarm only once. It does not branch on events that cannot affect a
@@ -35,7 +35,7 @@ from pyswarm.node.nodes import record_status
 from pyswarm.node.preview import Action, Preview, copy_of
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import settings
-from pyswarm.orchestrator.task import is_unplaced
+from pyswarm.orchestrator.task import is_invalid_node, is_unplaced
 from pyswarm.scheduler.group import queue_time, queued_at
 from pyswarm.scheduler.preemption import Size, size_of
 from pyswarm.scheduler.reservations import holds_room
@@ -258,6 +258,7 @@ class OrderSearch:
         tasks = [task for event in events for task in event.tasks]
         nodes = tuple(node for event in events for node in event.nodes)
         position.delays = 0 if tasks or nodes else position.delays + 1
+        preview.wait_until(max(event.waits_until for event in events))
         if nodes:
             action = self._actions[position.begun - 1]
             assert isinstance(action, NodeChanges)
@@ -266,8 +267,7 @@ class OrderSearch:
             position.nodes = tuple(node for node in position.nodes if node.id not in changed)
             preview.turn(partial(_report_with, tasks, NodeChanges(action.apply, nodes)))
         else:
-            not_before = max(event.waits_until for event in events)
-            preview.report([task.id for task in tasks], not_before=not_before)
+            preview.report([task.id for task in tasks])
 
     def _events(self, preview: Preview, position: _Position) -> list[_Event]:
         """Return the events that can happen next. Any non-empty subset of them is a choice."""
@@ -278,7 +278,8 @@ class OrderSearch:
             return []
         updating = [service for service in preview.incomplete() if is_updating(service)]
         has_rules = bool(scheduler.on_neighbours or scheduler.filters or not scheduler.spreads)
-        has_placements_ahead = bool(position.nodes or updating or preview.unplaced())
+        delayed = self._next_delayed_on_lost_node(preview, position)
+        has_placements_ahead = bool(position.nodes or updating or delayed or preview.unplaced())
         if irrelevant := [
             task
             for task in tasks
@@ -295,7 +296,27 @@ class OrderSearch:
             )
         if any(map(_has_delay, updating)) and (deadline := preview.next_update_at()) is not None:
             events.append(_Event("the delay of an update ends", waits_until=deadline))
+        if delayed is not None:
+            description = f"the restart delay of {_name_of(delayed)} ends"
+            events.append(_Event(description, waits_until=delayed.start_after))
         return events
+
+    def _next_delayed_on_lost_node(self, preview: Preview, position: _Position) -> Task | None:
+        """Return the replacement whose restart delay ends next, among those that went to a node
+        which the same action takes away. Such a task moves on only after its delay, so the delay
+        decides when it competes for room."""
+        action = self._actions[position.begun - 1] if position.begun else None
+        nodes = filter(is_invalid_node, action.nodes) if isinstance(action, NodeChanges) else ()
+        tasks = (task for node in nodes for task in preview.store.tasks_of_node(node.id))
+        return min(
+            (
+                t
+                for t in tasks
+                if t.desired_state is TaskState.READY and t.start_after > preview.now
+            ),
+            key=lambda task: (task.start_after, task.service_name, task.slot),
+            default=None,
+        )
 
 
 def _report_with(tasks: Sequence[Task], action: Action, tx: Transaction, context: Context) -> None:
@@ -335,11 +356,14 @@ def _join_descriptions(events: Sequence[str]) -> str:
     return " while ".join(events)
 
 
+def _name_of(task: Task) -> str:
+    return f"{task.service_name}.{task.slot}" if task.slot else task.service_name
+
+
 def _describe_task_event(store: Store, task: Task) -> str:
     node = store.node(task.node_id)
-    name = f"{task.service_name}.{task.slot}" if task.slot else task.service_name
     verb = "stops" if task.desired_state > TaskState.COMPLETE else "starts"
-    return f"{name} {verb} on {node.hostname if node else task.node_id}"
+    return f"{_name_of(task)} {verb} on {node.hostname if node else task.node_id}"
 
 
 def _describe_node_event(store: Store, node: Node) -> str:
