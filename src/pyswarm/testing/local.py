@@ -35,9 +35,9 @@ from pyswarm.executors import CallableExecutor
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import first_error, plain_errors
-from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, trio_loop
+from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, current_loop, trio_loop
 from pyswarm.ioutil.paths import checked_path
-from pyswarm.ioutil.startable import Closeable, Startable
+from pyswarm.ioutil.startable import Closeable, HostedBlock, Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.model.parse import parse_duration
@@ -404,10 +404,19 @@ class LocalSwarm(ApiObject, Closeable):
     # -- life cycle
 
     async def start(self) -> LocalSwarm:
-        """Start the swarm without a block. It runs until ``aclose()``."""
+        """Start the swarm without a block. It runs until ``aclose()``.
+
+        If the swarm is closed before it has started, this may raise ``Cancelled``.
+        """
         if self._world is not None:
             raise _needs_one_thread()
-        return await Startable("LocalSwarm", self._run()).start()
+        if not self._is_ending:
+            raise FailedPrecondition("this LocalSwarm is running already", hint="create another")
+        # This is set first, so that `aclose()` also works during the start.
+        hosted = self._hosted = HostedBlock(self._run(), owner=current_loop())
+        await hosted.aenter()
+        hosted.exit_with_interpreter()
+        return self
 
     async def __aenter__(self) -> LocalSwarm:
         self._block: AbstractAsyncContextManager[LocalSwarm]
