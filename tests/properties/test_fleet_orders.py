@@ -2,7 +2,7 @@
 
 import random
 from contextlib import suppress
-from itertools import combinations
+from itertools import combinations, permutations
 
 import pytest
 
@@ -164,6 +164,29 @@ def check_search(seed, monkeypatch):
     assert set(map(places, tried)) <= set(map(places, found))
 
 
+def check_separate_changes(seed):
+    """Two nodes that are lost or drained together may also be noticed long after each other."""
+    rng = random.Random(seed)
+    nodes = [p.node(name, cpus=rng.randint(3, 6)) for name in "abc"]
+    services = [
+        p.service(
+            name,
+            mode=rng.choice(["replicated", "replicated", "replicated-job"]),
+            replicas=rng.randint(1, 3),
+            reserve_cpu=rng.choice([1, 1, 2, 3]),
+            priority=rng.choice([0, 0, -1]),
+        )
+        for name in NAMES
+    ]
+    fleet, change = p.fleet(nodes, services).settled(), rng.choice([p.Fleet.lose, p.Fleet.drain])
+    step = change(fleet, "a", "b")._step
+    found = set(map(places, every_result(step)))
+    if step.is_certain or step._search.is_complete:
+        for first, second in permutations("ab"):
+            separately = change(change(fleet, first), second)._step
+            assert set(map(places, every_result(separately))) <= found
+
+
 def places(store):
     return tuple(sorted((t.service_id, t.node_id) for t in store.tasks() if is_placed(t)))
 
@@ -190,3 +213,9 @@ def test_proofs_from_even_spreading_hold_in_every_order(seed):
 @pytest.mark.seeds("seed", range(8))
 def test_the_search_skips_no_result(seed, monkeypatch):
     check_search(seed, monkeypatch)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [*range(6), 50, 103, 177, 227])
+def test_the_search_includes_changes_that_are_noticed_separately(seed):
+    check_separate_changes(seed)

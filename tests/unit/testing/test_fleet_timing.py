@@ -61,6 +61,39 @@ def test_a_restart_delay_may_end_between_the_losses_of_two_nodes():
         p.assert_placed(fleet.lose("n0", "n1", "n2"), "b")
 
 
+def test_a_node_may_stop_a_preempted_task_before_it_fails_too():
+    nodes = [p.node("a", cpus=5), p.node("b", cpus=6), p.node("c", cpus=3)]
+    replicas = {"db": 3, "api": 2, "web": 3}
+    services = [p.service(name, replicas=n, reserve_cpu=1) for name, n in replicas.items()]
+    filler = p.service("filler", replicas=5, reserve_cpu=1, priority=-1)
+    fleet = p.fleet(nodes, [*services, filler]).settled()
+    assert "api" in fleet.lose("a").lose("c").missing
+    with pytest.raises(AssertionError, match=r"depends on timing.*filler\.1 stops on c"):
+        p.assert_placed(fleet.lose("a", "c"), "api")
+
+
+def test_a_task_may_get_room_before_a_later_loss_reserves_it():
+    services = [
+        p.service("api", reserve_cpu=3),
+        p.service("job", mode="replicated-job", replicas=2, reserve_cpu=1),
+        p.service("db", reserve_cpu=2),
+        p.service("web", replicas=2, reserve_cpu=1),
+    ]
+    fleet = p.fleet([p.node(name, cpus=4) for name in "abc"], services).settled().lose("a", "b")
+    p.assert_pending(fleet.ignoring_timing(), "job", 1)
+    with pytest.raises(AssertionError, match=r"depends on timing.*if b is found to be down"):
+        p.assert_pending(fleet, "job", 1)
+
+
+def test_a_service_is_placed_only_after_the_preemptions_of_the_one_before():
+    nodes = [p.node("a", cpus=4), p.node("b", cpus=1)]
+    filler = p.service("filler", reserve_cpu=4, priority=-1)
+    db, web = p.service("db", reserve_cpu=3), p.service("web", replicas=2, reserve_cpu=0.5)
+    together = p.fleet(nodes, [filler, db, web])
+    apart = p.fleet(nodes, [filler, db]).settled().deploy(web)
+    assert together.plan.counts("web") == apart.plan.counts("web") == {"a": 1, "b": 1}
+
+
 def test_the_weakest_point_and_the_capacity_are_those_of_the_worst_order():
     nodes = [p.node("a", cpus=3), p.node("b", cpus=3), p.node("c", cpus=2), p.node("d", cpus=1)]
     services = [p.service("large", reserve_cpu=2), p.service("small", reserve_cpu=1)]

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cache, cached_property, partial, reduce
+from itertools import chain
 from operator import or_
 from typing import TypedDict
 
@@ -128,8 +129,10 @@ class Fleet:
         """Yield the requests that create these services in order. Services share a turn, which is
         quicker, where nothing but their order decides the result."""
         has_plugins = self.admission or self.filters or self.strategy not in STRATEGIES.values()
+        # Ordinary services preempt those with a negative priority, and then wait for them to stop.
         may_share = not has_plugins and not any(
-            on_neighbours(spec.task.placement.constraints) for spec in self.services
+            on_neighbours(spec.task.placement.constraints) or policy_of(spec).priority < 0
+            for spec in chain(self.services, specs)
         )
         batch: list[ServiceSpec] = []
         tasks = 0

@@ -50,6 +50,7 @@ TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
 EVENTS_MAX = 8  # with more events at once, the limit cannot suffice, and the search only samples
 ADVERSARIAL_STEPS = 64  # with more events at once, an adversarial run takes several in each turn
 EVENTS_SHOWN_MAX = 12
+NODE_GAP_S = 0.02  # before each node change, so that events fit between the delays that they start
 
 
 class TooManyOrders(Exception):
@@ -110,13 +111,13 @@ def may_depend_on_timing(action: Action, commits: Sequence[Commit]) -> bool:
     """Return whether an action, whose consequences a preview has committed, may have a different
     result in another order of events."""
     is_one_event = not isinstance(action, NodeChanges) or len(action.nodes) < 2
+    changes = (change for commit in commits[is_one_event:] for change in commit.changes)
     return any(
-        kind == "task"
-        and new is not None
-        and new.state is TaskState.ASSIGNED
-        and (old is None or old.state < TaskState.ASSIGNED)
-        for commit in commits[is_one_event:]
-        for kind, old, new, _ in commit.changes
+        (new.state is TaskState.ASSIGNED and (old is None or old.state < TaskState.ASSIGNED))
+        # In another order, the task may get room before a reservation holds it back.
+        or (not is_one_event and is_unplaced(new))
+        for kind, old, new, _ in changes
+        if kind == "task" and new is not None
     )
 
 
@@ -126,6 +127,7 @@ class _Event:
     nodes: tuple[Node, ...] = ()
     tasks: tuple[Task, ...] = ()
     waits_until: float = 0.0
+    is_combinable: bool = True  # False if the same turn as other events equals the turn before them
 
 
 @attrs.define
@@ -262,6 +264,7 @@ class OrderSearch:
         if nodes:
             action = self._actions[position.begun - 1]
             assert isinstance(action, NodeChanges)
+            preview.wait_until(preview.now + NODE_GAP_S)
             changed = {node.id for node in nodes}
             nodes = tuple(node for node in position.nodes if node.id in changed)
             position.nodes = tuple(node for node in position.nodes if node.id not in changed)
@@ -270,10 +273,9 @@ class OrderSearch:
             preview.report([task.id for task in tasks])
 
     def _events(self, preview: Preview, position: _Position) -> list[_Event]:
-        """Return the events that can happen next. Any non-empty subset of them is a choice."""
+        """Return the events that can happen next. A node may work until its loss is noticed."""
         store, scheduler = preview.store, preview.scheduler
-        failed = {node.id for node in position.nodes if node.state is NodeState.DOWN}
-        tasks = [task for task in preview.unreported() if task.node_id not in failed]
+        tasks = preview.unreported()
         if not tasks and not position.nodes:
             return []
         updating = [service for service in preview.incomplete() if is_updating(service)]
@@ -298,7 +300,10 @@ class OrderSearch:
             events.append(_Event("the delay of an update ends", waits_until=deadline))
         if delayed is not None:
             description = f"the restart delay of {_name_of(delayed)} ends"
-            events.append(_Event(description, waits_until=delayed.start_after))
+            moves_on = is_invalid_node(store.node(delayed.node_id))
+            events.append(
+                _Event(description, waits_until=delayed.start_after, is_combinable=moves_on)
+            )
         return events
 
     def _next_delayed_on_lost_node(self, preview: Preview, position: _Position) -> Task | None:
@@ -308,13 +313,11 @@ class OrderSearch:
         action = self._actions[position.begun - 1] if position.begun else None
         nodes = filter(is_invalid_node, action.nodes) if isinstance(action, NodeChanges) else ()
         tasks = (task for node in nodes for task in preview.store.tasks_of_node(node.id))
+        waiting = (task for task in tasks if task.desired_state is TaskState.READY)
+        unnoticed = {node.id for node in position.nodes}
         return min(
-            (
-                t
-                for t in tasks
-                if t.desired_state is TaskState.READY and t.start_after > preview.now
-            ),
-            key=lambda task: (task.start_after, task.service_name, task.slot),
+            (task for task in waiting if task.start_after > preview.now),
+            key=lambda t: (t.start_after, t.node_id in unnoticed, t.service_name, t.slot),
             default=None,
         )
 
@@ -328,8 +331,10 @@ def _report_with(tasks: Sequence[Task], action: Action, tx: Transaction, context
 
 
 def _choices(events: Sequence[_Event]) -> Iterator[_Choice]:
-    """Yield every non-empty subset of the events, the smallest first."""
-    return chain.from_iterable(combinations(events, size + 1) for size in range(len(events)))
+    """Yield each event alone, and then the larger subsets of those that can be combined."""
+    combinable = [event for event in events if event.is_combinable]
+    subsets = (combinations(combinable, size + 1) for size in range(1, len(combinable)))
+    return chain(combinations(events, 1), *subsets)
 
 
 def _can_affect_placement(task: Task, has_rules: bool) -> bool:
