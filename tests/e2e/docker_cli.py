@@ -60,7 +60,7 @@ class Cli:
             if done.returncode == 0 and wanted(done.stdout.strip()):
                 return done.stdout.strip()
             assert time.monotonic() < deadline, f"{node}: docker {line}: {done}"
-            time.sleep(0.1)
+            time.sleep(0.25)
 
     def refused(self, node: str, line: str, words: str) -> None:
         """Ask again until it fails with ``words``: a swarm takes a while to see that it is one no
@@ -71,7 +71,7 @@ class Cli:
             if done.returncode == 1 and words in done.stderr:
                 return
             assert time.monotonic() < deadline, f"{node}: docker {line}: {done}"
-            time.sleep(0.1)
+            time.sleep(0.25)
 
     def firmly(self, node: str, line: str) -> None:
         """Again until it succeeds: the CLI reads a version and writes what it made of it, and the

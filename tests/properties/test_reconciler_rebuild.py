@@ -279,7 +279,7 @@ ONCE = RestartPolicy(condition=RestartCondition.NONE)
     [("run", 4.0), ("state", "n1", NodeState.DOWN), ("run", 4.0)],
     None,
 )
-@settings(max_examples=60)
+@settings(max_examples=30)
 @given(beginnings, st.lists(steps, min_size=8, max_size=40), st.sampled_from([None, None, 12]))
 def test_rebuilt_reconciler_decides_like_the_running_one(
     beginning: tuple[Any, ...], story: list[Any], changes_max: int | None

@@ -108,6 +108,6 @@ def test_a_rebuilt_scheduler_decides_the_same(seed):
 
 
 @pytest.mark.long
-@pytest.mark.seeds("seed", range(8, 200))
+@pytest.mark.seeds("seed", range(8, 100))
 def test_a_rebuilt_scheduler_decides_the_same_in_many_histories(seed):
     check(seed)

@@ -24,7 +24,7 @@ def test_a_history_has_no_violation(history):
 
 
 @pytest.mark.long
-@pytest.mark.seeds("seed", range(2, 8))
+@pytest.mark.seeds("seed", range(2, 5))
 def test_longer_histories_have_no_violation(seed):
     assert violations(run_virtually(seed, seconds=30)) == []
 

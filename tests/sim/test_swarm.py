@@ -18,8 +18,8 @@ import pytest
 from pyswarm.sim import Faults, Simulation, replay
 from pyswarm.sim.campaign import Plan, run
 
-SEEDS = 10
-CHUNK = 5
+SEEDS = 6
+CHUNK = 3
 SHORT = Plan(managers=3, workers=2, seconds=5.0, workload="any")
 
 

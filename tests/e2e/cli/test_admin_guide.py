@@ -82,7 +82,7 @@ def eventually(condition):
     deadline = time.monotonic() + GUARD_S
     while not condition():
         assert time.monotonic() < deadline
-        time.sleep(0.1)
+        time.sleep(0.5)  # each attempt starts a process
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 
-pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 FILES = "'cd $PYSWARM_{}S_DIR; for f in *; do echo $f $(cat $f); done; echo end; sleep 100000'"
 RUNNING = "--format '{{.Node}}' -f desired-state=running"
@@ -42,7 +42,6 @@ def tells(cli: Cli, service: str, *wanted: str) -> None:
     cli.until("n2", f"service logs --raw {task}", lambda text: text.splitlines() == expected)
 
 
-@pytest.mark.long
 def test_configs_are_replaced(cli: Cli) -> None:
     cli("n2", "config create site.conf -", "one")
     reader = f"busybox sh -c {FILES.format('CONFIG')}"

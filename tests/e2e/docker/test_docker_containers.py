@@ -10,7 +10,7 @@ import pytest
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 
 docker = pytest.importorskip("docker")
-pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 PROGRAM = "echo first; until [ -e go ]; do echo out; echo err >&2; sleep 0.2; done; exit 3"
 

@@ -10,7 +10,7 @@ import pytest
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, Cli, opened
 
 docker = pytest.importorskip("docker")
-pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 NOT_FOUND = (
     "OCI runtime exec failed: exec failed: unable to start container process: "

@@ -91,7 +91,7 @@ QUICK_HOWS = [pytest.param(how, marks=pytest.mark.long) if how == "torn" else ho
 """A write can be torn at many places, so that case takes several times as long as the others."""
 
 
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", QUICK_HOWS)
 def test_power_loss_at_any_operation_keeps_acknowledged_writes(tmp_path, how) -> None:
     total = operations(tmp_path / "whole")
     assert total > 80
@@ -126,7 +126,7 @@ def check_and_go_on(root: Path, acknowledged: int, cut: int) -> None:
     again.close()
 
 
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", QUICK_HOWS)
 def test_crash_during_recovery_keeps_acknowledged_writes(tmp_path, how) -> None:
     """The second while the first is being recovered from."""
     total = operations(tmp_path / "whole")

@@ -106,7 +106,7 @@ class Daemon:
             if wanted in done.stdout:
                 return
             assert time.monotonic() < deadline, f"{url}: {done}"
-            time.sleep(0.1)
+            time.sleep(0.5)
 
 
 @contextmanager
