@@ -41,6 +41,8 @@ from tidy.source import (
     walk,
 )
 
+pytestmark = pytest.mark.long
+
 SET_UP = "python3 -m venv .venv && .venv/bin/pip install -e"
 README_COMMANDS = [
     f"{SET_UP} . && .venv/bin/python examples/quickstart.py",
@@ -130,7 +132,6 @@ def test_every_module_is_used() -> None:
     report([name for name, module in modules().items() if not module.is_init and name not in used])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("unit", sorted({m.unit for m in modules().values()} - {"__main__"}))
 def test_importing_a_package_loads_no_banned_modules(unit: str) -> None:
     name = "pyswarm" if unit == "__init__" else f"pyswarm.{unit}"

@@ -150,6 +150,7 @@ def test_worker_with_a_full_disk_keeps_running_tasks() -> None:
 
 @pytest.mark.parametrize("workload", ["mixed", "life", "members"])
 @pytest.mark.seeds("seed", range(3))
+@pytest.mark.long
 def test_histories_with_full_disks_have_no_violations(workload: str, seed: int) -> None:
     history = Simulation(seed, faults=FILLING, workload=workload).run(40.0)
     assert not history.violations

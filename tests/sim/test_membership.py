@@ -20,6 +20,7 @@ CHUNK = 2
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
+@pytest.mark.long
 def test_membership_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="members", seconds=40.0)
     assert not summary["violations"], "\n".join(

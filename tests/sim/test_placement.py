@@ -35,6 +35,7 @@ SLOW = Faults(executor=ExecutorFaults(prepare_max_s=4.0, start_max_s=2.0), clock
 
 
 @pytest.mark.seeds("first", range(0, 6, CHUNK))
+@pytest.mark.long
 def test_placement_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="placement", seconds=45.0)
     assert not summary["violations"], "\n".join(

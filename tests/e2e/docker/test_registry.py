@@ -282,6 +282,7 @@ async def log_in(server: str, version: str = "1.50", **fields: str) -> tuple[int
     return answer.status, said.get("message", said)
 
 
+@pytest.mark.long
 async def test_login_responses_match_docker(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

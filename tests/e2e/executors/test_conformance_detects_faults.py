@@ -134,6 +134,7 @@ BROKEN_PROGRAMS = [
 
 
 @pytest.mark.parametrize(("broken", "check"), BROKEN_PROGRAMS)
+@pytest.mark.long
 async def test_conformance_checks_detect_faulty_process_executors(
     broken: type[ProcessExecutor], check: str
 ) -> None:

@@ -155,7 +155,8 @@ assert os.umask(0) == mask
 
 
 @LINUX
-@pytest.mark.parametrize("mask", ["777", pytest.param("0", marks=pytest.mark.long)])
+@pytest.mark.parametrize("mask", ["777", "0"])
+@pytest.mark.long
 def test_socket_timeout_umask_and_locale_do_not_matter(tmp_path: Path, mask: str) -> None:
     run(SETTINGS, tmp_path, mask, LC_ALL="C", PYTHONCOERCECLOCALE="0", PYTHONUTF8="0")
 

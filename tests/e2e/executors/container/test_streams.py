@@ -18,6 +18,8 @@ from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
+pytestmark = pytest.mark.long
+
 SHELL = ShellBehaviours(IMAGE)
 IDLE = "while :; do sleep 60 & wait; done"
 LAST_CHUNK = b"0\r\n\r\n"
@@ -164,7 +166,6 @@ async def test_exit_is_detected_when_its_event_is_lost(an_engine: EngineProcess)
         assert (await bench.executor.wait(id)).code == 3
 
 
-@pytest.mark.long
 async def test_task_ends_when_its_container_is_removed_externally(an_engine: EngineProcess) -> None:
     async with ContainerExecutor(an_engine.address) as executor:
         id = await Bench(executor, SHELL).start(SHELL.shell("true"))
