@@ -5,12 +5,13 @@ plain tests. Both take the arguments of :class:`~pyswarm.testing.LocalSwarm`, an
 when the test ends in any way.
 
 ``placement`` is :mod:`pyswarm.testing.placement`, which plans nodes, services and fleets without a
-swarm; ``assert_placed``, ``assert_pending`` and ``assert_spread`` are its assertions.
+swarm; ``assert_placed``, ``assert_pending`` and ``assert_spread`` are its assertions. A test that
+relies on an unproved result of a fleet runs to its end, and is then reported as skipped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
@@ -26,10 +27,32 @@ from pyswarm.testing.seeds import (
     pytest_runtest_call as pytest_runtest_call,
     pytest_runtest_makereport as pytest_runtest_makereport,
 )
+from pyswarm.testing.unproved import record_unproved
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Block
     from pyswarm.testing.local import LocalSwarm
+
+_UNPROVED = pytest.StashKey[list[str]]()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Collect the unproved results of a test and its fixtures."""
+    with record_unproved() as item.stash[_UNPROVED]:
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_runtest_makereport")
+def pytest_runtest_makereport_if_unproved(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Report a test as skipped if it would pass, but has an unproved result."""
+    report = yield
+    if report.when == "call" and report.passed and (unproved := item.stash.get(_UNPROVED, None)):
+        line = (item.location[1] or 0) + 1
+        report.outcome, report.longrepr = "skipped", (str(item.path), line, unproved[0])
+    return report
 
 
 @pytest.fixture

@@ -104,6 +104,7 @@ def test_the_weakest_point_and_the_capacity_are_those_of_the_worst_order():
     assert fleet.lose("a", "b").ignoring_timing().capacity("large") == 1
 
 
+@pytest.mark.filterwarnings("error")
 def test_an_assertion_warns_if_a_rare_order_of_many_events_may_fail(monkeypatch):
     """`fixed` loses its node only if that is the first of forty to become free."""
     monkeypatch.setattr(timing, "SAMPLING_WORK_MAX", 1_000)
@@ -114,7 +115,7 @@ def test_an_assertion_warns_if_a_rare_order_of_many_events_may_fail(monkeypatch)
     ]
     fleet = p.fleet(p.nodes(40, cpus=2), services).settled().remove("old")
     p.assert_placed(fleet, "free")
-    with pytest.warns(UserWarning, match=r"^unproved placement assertion.*ignoring_timing"):
+    with pytest.raises(p.UnprovedWarning, match=r"^unproved placement assertion.*ignoring_timing"):
         p.assert_placed(fleet, "fixed")
     p.assert_placed(fleet.ignoring_timing().deploy(p.service("other")).plan, "fixed")
 

@@ -25,11 +25,12 @@ from pyswarm.testing.placement.builders import NodeKeys, ServiceKeys, Where, nod
 from pyswarm.testing.placement.conformance import check_plugin
 from pyswarm.testing.placement.files import document, load
 from pyswarm.testing.placement.fleets import Fleet, FleetOptions, fleet
+from pyswarm.testing.unproved import UnprovedWarning
 
 __all__ = [
-    "Fleet", "FleetOptions", "HasPlacement", "NodeKeys", "ServiceKeys", "Where", "assert_pending",
-    "assert_placed", "assert_spread", "check_plugin", "document", "fleet", "load", "node", "nodes",
-    "plan_of", "service",
+    "Fleet", "FleetOptions", "HasPlacement", "NodeKeys", "ServiceKeys", "UnprovedWarning", "Where",
+    "assert_pending", "assert_placed", "assert_spread", "check_plugin", "document", "fleet", "load",
+    "node", "nodes", "plan_of", "service",
 ]  # fmt: skip
 
 export_classes(globals())

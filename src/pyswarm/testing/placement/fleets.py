@@ -57,6 +57,7 @@ from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
 from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
+from pyswarm.testing.unproved import warn_unproved
 
 BATCH_TASKS_MAX = 500  # the tasks created in one turn, few enough for it to place them too
 
@@ -406,7 +407,7 @@ class Fleet:
         except TooManyOrders:
             if proved is None:
                 text = f"the capacity for {name} may depend on timing, and be less than {capacity}"
-                warnings.warn(text, stacklevel=2)
+                warn_unproved(text)
                 return capacity
             text = f"the capacity for {name} may depend on timing, and be up to {capacity}"
             warnings.warn(f"{text}; only {proved} is certain", stacklevel=2)

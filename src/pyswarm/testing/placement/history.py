@@ -36,8 +36,8 @@ from pyswarm.testing.placement.timing import (
     TooManyOrders,
     in_order,
     may_depend_on_timing,
+    report_unproved_assertion,
     state_of,
-    warn_unproved,
 )
 
 
@@ -199,7 +199,7 @@ class Step:
                 with in_order(outcome.order):
                     check(outcome)
         except TooManyOrders:
-            warn_unproved()
+            report_unproved_assertion()
 
     def at(self, outcome: Outcome) -> Step:
         """Return a step that stands for one of :meth:`other_outcomes`."""

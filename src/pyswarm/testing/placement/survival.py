@@ -10,7 +10,6 @@ reported failure comes from the reconcilers.
 
 from __future__ import annotations
 
-import warnings
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterator, Sequence
@@ -32,7 +31,13 @@ from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
-from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, warn_unproved
+from pyswarm.testing.placement.timing import (
+    NodeChanges,
+    Outcome,
+    TooManyOrders,
+    report_unproved_assertion,
+)
+from pyswarm.testing.unproved import warn_unproved
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
@@ -110,7 +115,7 @@ class Losses:
                     return Failure(ids, when, self._quorum_warning(ids), outcome)
                 undecided = undecided or when
         if undecided:
-            warn_unproved(undecided)
+            report_unproved_assertion(undecided)
         return None
 
     def weakest_point(self) -> tuple[str, ...]:
@@ -136,7 +141,7 @@ class Losses:
         if best and (self._is_undecided or self._is_over_budget()):
             what = "sets" if self._is_over_budget() else "orders of events after the loss"
             text = f"there are too many {what} of {quantity(len(best) - 1, 'node')} to try them all"
-            warnings.warn(f"a smaller weakest point may exist: {text}", stacklevel=3)
+            warn_unproved(f"a smaller weakest point may exist: {text}")
         return tuple(name for id, name in self._names.items() if id in best)
 
     def _is_over_budget(self) -> bool:

@@ -17,7 +17,6 @@ proves nothing, and ends with :class:`TooManyOrders`.
 
 from __future__ import annotations
 
-import warnings
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -40,6 +39,7 @@ from pyswarm.scheduler.group import queue_time, queued_at
 from pyswarm.scheduler.preemption import Size, size_of
 from pyswarm.scheduler.reservations import holds_room
 from pyswarm.store import Commit, Store, Transaction
+from pyswarm.testing.unproved import warn_unproved
 
 WORK_MAX = 250_000
 """The limit of one search, in objects that it copies or compares: about ten seconds. It is a
@@ -57,16 +57,15 @@ class TooManyOrders(Exception):
     """Neither a proof nor a counter-example was found."""
 
 
-def warn_unproved(when: str = "") -> None:
-    """Report an assertion that is neither proved nor refuted. It does not fail, because it may well
-    be true, and tests written for earlier releases must keep passing."""
-    warnings.warn(
+def report_unproved_assertion(when: str = "") -> None:
+    """Report an assertion that is neither proved nor refuted."""
+    __tracebackhide__ = True
+    warn_unproved(
         f"unproved placement assertion: {when}{', ' if when else ''}the result may depend on "
         "timing. It is as expected in each order of events that was tried, but there are too many "
         "orders to try them all, and too little room to prove it for the others. Give the fleet "
         "more room, or change fewer nodes or tasks at once. To check only the order in which "
-        "everything happens at once, assert on `fleet.ignoring_timing()`.",
-        stacklevel=2,
+        "everything happens at once, assert on `fleet.ignoring_timing()`."
     )
 
 

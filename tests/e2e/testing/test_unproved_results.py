@@ -1,0 +1,73 @@
+"""pytest does not count a test as passed if a fleet's result may not hold in a swarm."""
+
+import os
+import re
+import subprocess
+import sys
+
+TESTS = """
+import pytest
+from pyswarm.testing import placement as p
+from pyswarm.testing.placement import timing
+
+timing.SAMPLING_WORK_MAX = 1
+
+@pytest.fixture
+def fleet():
+    services = [
+        p.service("old", replicas=12, reserve_cpu=2),
+        p.service("free", reserve_cpu=2),
+        p.service("fixed", reserve_cpu=2, constraints=["node.hostname==node-12"]),
+    ]
+    return p.fleet(p.nodes(12, cpus=2), services).settled().remove("old")
+
+@pytest.fixture
+def checked(fleet):
+    p.assert_placed(fleet, "fixed")
+
+def test_unproved(fleet):
+    p.assert_placed(fleet, "fixed")
+
+def test_unproved_again(fleet):
+    test_unproved(fleet)
+
+def test_in_a_fixture(checked):
+    pass
+
+def test_proved(fleet):
+    p.assert_placed(fleet, "free")
+
+def test_later_failure(fleet):
+    p.assert_placed(fleet, "fixed")
+    p.assert_pending(fleet, "free")
+
+@pytest.mark.filterwarnings("ignore::pyswarm.testing.placement.UnprovedWarning")
+def test_accepted(fleet):
+    p.assert_placed(fleet, "fixed")
+
+@pytest.mark.filterwarnings("error::pyswarm.testing.placement.UnprovedWarning")
+def test_refused(fleet):
+    p.assert_placed(fleet, "fixed")
+"""
+
+
+def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path):
+    (tmp_path / "test_fleet.py").write_text(TESTS)
+    output = subprocess.run(
+        [sys.executable, "-m", "pytest", "-v", "-rs", "-p", "pyswarm.testing.plugin"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+    ).stdout
+    assert dict(re.findall(r"::test_(\w+) ([A-Z]+)", output)) == {
+        "unproved": "SKIPPED",
+        "unproved_again": "SKIPPED",
+        "in_a_fixture": "SKIPPED",
+        "proved": "PASSED",
+        "later_failure": "FAILED",
+        "accepted": "PASSED",
+        "refused": "FAILED",
+    }
+    assert "SKIPPED [1] test_fleet.py:21: unproved placement assertion" in output
+    assert "test_fleet.py:22: UnprovedWarning: unproved placement assertion" in output
