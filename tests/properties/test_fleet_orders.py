@@ -204,7 +204,7 @@ def test_bounds_and_proved_losses_hold_in_every_order(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [12, 30, 43, 46, 169, 181, 208])
+@pytest.mark.parametrize("seed", [12, 21, 25, 30, 38, 43, 45, 46, 62, 169, 181, 208])
 def test_proofs_from_even_spreading_hold_in_every_order(seed):
     check_bounds(seed, round_histories)
 

@@ -8,7 +8,7 @@ import trio
 from pyswarm import InvalidArgument, LocalSwarm, service_spec
 from pyswarm.scheduler import plan
 from pyswarm.testing import placement as p
-from pyswarm.testing.placement import timing
+from pyswarm.testing.placement import packing, timing
 
 
 def after_a_slow_removal():
@@ -153,6 +153,58 @@ def test_even_spreading_proves_that_large_tasks_fit_beside_small_ones(zones):
     p.assert_placed(fleet.lose(zone=0), "large")
     with pytest.raises(AssertionError, match="expected all placed"):
         p.assert_placed(fleet.lose(zone=[0, 1, 2, 3]), "small")
+
+
+def three_zones(size, cpus, **services):
+    """Return a fleet whose services, given as replicas and CPUs, are spread over three zones."""
+    nodes = [
+        node for zone in "abc" for node in p.nodes(size, zone, cpus=cpus, labels={"zone": zone})
+    ]
+    spread = ["spread=node.labels.zone"]
+    specs = [
+        p.service(name, replicas=replicas, reserve_cpu=size, preferences=spread)
+        for name, (replicas, size) in services.items()
+    ]
+    return p.fleet(nodes, specs).settled()
+
+
+@pytest.mark.parametrize(
+    ("size", "cpus", "services"),
+    [
+        (10, 4, {"web": (6, 2), "api": (15, 1), "worker": (15, 1), "db": (60, 0.25)}),
+        (10, 8, {"web": (24, 2), "api": (24, 2), "worker": (48, 1)}),
+    ],
+)
+def test_whole_tasks_are_proved_to_fit_where_counting_their_cpus_fails(
+    monkeypatch, size, cpus, services
+):
+    monkeypatch.setattr(timing, "WORK_MAX", 0)
+    fleet = three_zones(size, cpus, **services)
+    fleet.assert_survives(any_of="zone")
+    p.assert_spread(fleet.lose(zone="a"), "web", over="zone")
+    monkeypatch.setattr(packing, "WORK_MAX", 0)
+    with pytest.raises(p.UnprovedWarning):
+        p.assert_placed(fleet.drain(zone="a"), "web")
+
+
+def test_an_update_that_keeps_its_room_takes_no_task_from_a_service_that_may_be_short(zones):
+    def web(image):
+        return service_spec("web", image=image, replicas=8, reserve_cpu=0.5)
+
+    others = [
+        p.service("large", replicas=30, reserve_cpu=3),
+        p.service("small", replicas=20, reserve_cpu=0.5),
+    ]
+    after = p.fleet(zones, [web("web:1"), *others]).settled().lose(zone=0)
+    assert not after.missing
+    after.assert_rolls_out(web("web:2"))
+
+
+def test_the_stops_on_drained_nodes_do_not_multiply_the_orders(monkeypatch):
+    monkeypatch.setattr(timing, "WORK_MAX", 10_000)
+    monkeypatch.setattr(packing, "WORK_MAX", 0)
+    fleet = three_zones(2, 4, web=(3, 1), api=(9, 0.25), worker=(6, 0.5), db=(3, 1), cache=(6, 0.5))
+    p.assert_placed(fleet.drain("a-1", "b-1"), "web")
 
 
 def test_the_order_in_which_the_largest_tasks_are_lost_last_is_always_tried(monkeypatch):

@@ -18,7 +18,8 @@ induction over the placements: if they are true before a task is placed, they ar
 
 This also proves that tasks find room where the counting argument of
 :mod:`~pyswarm.testing.placement.headroom` cannot, because that lets the other tasks gather on any
-nodes, and ``spread`` does not.
+nodes, and ``spread`` does not. If counting cannot show that a branch or a node stays free after the
+loss of several nodes, the slower proof of :mod:`~pyswarm.testing.placement.packing` is tried.
 """
 
 from __future__ import annotations
@@ -29,11 +30,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import attrs
 
 from pyswarm.model import UpdateOrder
+from pyswarm.node.preview import is_placed
 from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import is_pinned
 from pyswarm.scheduler.shape import Level
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds
 from pyswarm.testing.placement.headroom import Demand
+from pyswarm.testing.placement.packing import Packing
 
 CAPS_TRIED = 3  # per service; a cap far above the average proves nothing of interest
 
@@ -50,16 +53,20 @@ class Branch:
 class Balance:
     """The branches and caps that are proved for the change that led to ``bounds``.
 
-    ``before`` is the balance before that change, or None if the state is certain.
+    ``before`` is the balance before that change, or None if the state is certain. ``packing`` is
+    the proof to try where counting does not suffice.
     """
 
-    def __init__(self, bounds: Bounds, before: Balance | None) -> None:
+    def __init__(
+        self, bounds: Bounds, before: Balance | None, packing: Packing | None = None
+    ) -> None:
         self.bounds: Bounds = bounds
         self._branches: dict[str, list[Branch]] = {}
         self._caps: dict[str, int] = {}
         """By service id: a node that has a floating task of the service has at most this many tasks
         of the service."""
         self._demands = {demand.group.service_id: demand for demand in bounds.peak}
+        self._packing = packing
         if before is not None:
             self._weaken(self._assume(before))
 
@@ -114,7 +121,10 @@ class Balance:
         """Return whether all tasks of a service are placed in every order. Branches and caps are
         kept only if they have room for all its tasks, so either of them proves this."""
         has_room = self._branches.get(service_id) or service_id in self._caps
-        return self.bounds.services[service_id].is_complete or bool(has_room)
+        if self.bounds.services[service_id].is_complete or has_room:
+            return True
+        demand = self._demands[service_id] if self._packing else None
+        return bool(demand and demand.nodes and self._has_room(demand, [demand.nodes]))
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
         """Return the fewest and the most tasks that a service can have on these nodes."""
@@ -218,9 +228,13 @@ class Balance:
                 for other in bounds.peak
                 if other is not own
             }
-            if bounds.headroom.least(demand, others, needed, within=nodes) < needed and (
-                sum(self._room_beside_caps(demand, id, others) for id in nodes) < needed
+            if (
+                bounds.headroom.least(demand, others, needed, within=nodes) >= needed
+                or sum(self._room_beside_caps(demand, id, others) for id in nodes) >= needed
             ):
+                continue
+            supply, usable = {**others, own: needed - 1}, sorted(nodes & own.nodes)
+            if not self._packing or self._packing.may_block(own, cap, usable, supply, self._caps):
                 return False
         return True
 
@@ -258,8 +272,11 @@ class Balance:
         return min(count, sum(branch.most for branch in touched) - fixed + stopping)
 
 
-def balance_of(bounds: Bounds) -> Balance:
-    """Return the balance after all changes that led to ``bounds``."""
+def balance_of(bounds: Bounds, *, is_quick: bool = False) -> Balance:
+    """Return the balance after all changes that led to ``bounds``. With ``is_quick``, the last
+    change gets no proof by packing, and the result is not cached."""
+    if is_quick:
+        return Balance(bounds, bounds.before and balance_of(bounds.before))
     changes = [bounds]
     while changes[-1].balance is None and (before := changes[-1].before) is not None:
         changes.append(before)
@@ -267,16 +284,48 @@ def balance_of(bounds: Bounds) -> Balance:
     for change in reversed(changes):
         cached = change.balance
         balance = change.balance = (
-            cached if isinstance(cached, Balance) else Balance(change, balance)
+            cached if isinstance(cached, Balance) else _best_balance(change, balance)
         )
     assert balance is not None
     return balance
 
 
-def are_complete(bounds: Bounds, service_ids: Iterable[str]) -> bool:
+def are_complete(bounds: Bounds, service_ids: Iterable[str], *, is_quick: bool = False) -> bool:
     """Return whether these services are proved to have all their tasks in every order."""
-    return all(
-        bounds.services[id].is_complete or balance_of(bounds).is_complete(id) for id in service_ids
+    unproved = [id for id in service_ids if not bounds.services[id].is_complete]
+    return not unproved or all(map(balance_of(bounds, is_quick=is_quick).is_complete, unproved))
+
+
+def mark_complete(bounds: Bounds) -> None:
+    """Raise the lower bound of each service that only the balance proves to be complete, so that
+    the bounds after the next change can build on that."""
+    for id, service in bounds.services.items():
+        if are_complete(bounds, [id]):
+            service.least = max(service.least, service.wanted)
+
+
+def _best_balance(bounds: Bounds, before: Balance | None) -> Balance:
+    """Return the balance after one change, with a proof by packing if that is needed."""
+    balance = Balance(bounds, before)
+    if not _may_pack(bounds) or all(map(balance.is_complete, bounds.services)):
+        return balance
+    # A proof by packing holds until a task has to wait, so it is valid only if no task ever does.
+    packed = Balance(bounds, before, Packing(bounds.headroom, bounds.peak))
+    return packed if all(map(packed.is_complete, bounds.services)) else balance
+
+
+def _may_pack(bounds: Bounds) -> bool:
+    """Return whether a change takes several nodes away, and only adds tasks to the other nodes,
+    each on a node with the fewest tasks of its service."""
+    before = bounds.before
+    if before is None or before.floating or len(bounds.lost) < 2 or not bounds.scheduler.spreads:
+        return False
+    return not bounds.scheduler.on_neighbours and all(
+        all(map(is_placed, service.tasks))  # otherwise the preview has refuted the proof already
+        and _follows_its_preferences(service, before.services[id])
+        and not (service.is_disrupted or service.has_gaps or service.policy.affinities)
+        for id, service in bounds.services.items()
+        if service.floating
     )
 
 

@@ -474,10 +474,13 @@ class Fleet:
             return
 
         def is_proved(bounds: Bounds) -> bool:
-            lacking = {
-                id: service.wanted - service.least for id, service in bounds.services.items()
-            }
-            return all(n <= (0 if id in names else before[id]) for id, n in lacking.items())
+            # Another service can lose tasks only if the update disrupts it.
+            return all(
+                service.is_complete
+                if id in names
+                else not service.is_disrupted or service.wanted - service.least <= before[id]
+                for id, service in bounds.services.items()
+            )
 
         @cache
         def missing_in_any_order() -> Counter[str]:

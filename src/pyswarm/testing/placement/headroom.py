@@ -64,6 +64,22 @@ class Demand:
         return Demand(group, self.nodes, self.size | {(("replicas", group.service_id), 1)})
 
 
+@attrs.frozen(cache_hash=True)
+class Room:
+    """The room for one demand on one node, beside the fixed tasks."""
+
+    leaf: tuple[str, ...]
+    """The node's values for the placement preferences of the demand."""
+    fixed: int = 0
+    """The fixed tasks of the demand's service on the node."""
+    capacity: int = 0
+    """The most tasks of the demand that fit."""
+    spare: tuple[tuple[Resource, int], ...] = ()
+    """For each resource that a task needs, the most that others may take so that it surely fits."""
+    free: tuple[tuple[Resource, int], ...] = ()
+    """The free CPUs and memory, if a task needs them."""
+
+
 def size_of(group: TaskGroup) -> Size:
     """Return what one task of a group takes from its node."""
     needs = group.shape.needs
@@ -135,6 +151,17 @@ class Headroom:
             left -= sum(n * _amounts(other.size).get(resource, 0) for other, n in others.items())
             fitting = min(fitting, left // own[resource] + 1)
         return max(fitting, 0)
+
+    def room_on(self, demand: Demand, node_id: str) -> Room:
+        """Return the room for ``demand`` on one node."""
+        info, group = self._scheduler.by_id[node_id], demand.group
+        leaf = tuple(level.value(info.node) for level in group.levels)
+        resources, spare = self._spare(demand)
+        if node_id not in spare:
+            return Room(leaf)
+        amounts = tuple(zip(resources, spare[node_id], strict=True))
+        free = tuple((each, _free(info, each)) for each in resources if each in (CPUS, MEMORY))
+        return Room(leaf, group.count_on(info), _capacity(info, group), amounts, free)
 
     def blockers(self, demand: Demand, sizes: frozenset[Size]) -> tuple[dict[str, int], int]:
         """Return for each node the fewest tasks of these sizes that block it for ``demand``, and

@@ -29,6 +29,7 @@ from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Change, Commit, Store
 from pyswarm.testing.placement import requests
+from pyswarm.testing.placement.balance import mark_complete
 from pyswarm.testing.placement.bounds import Bounds, bounds_of
 from pyswarm.testing.placement.timing import (
     OrderSearch,
@@ -150,6 +151,8 @@ class Step:
         bounds = known._bounds if known else bounds_of(steps[0]._before_first_race(), scheduler)
         for step in steps:
             bounds = bounds and bounds_of(step._restored(), scheduler, bounds)
+            if bounds is not None:
+                mark_complete(bounds)
             step._bounds, step._has_bounds = bounds, True
         return bounds
 

@@ -44,6 +44,7 @@ PREVIEWS_MAX = 500
 SEARCH_WORK_MAX = 60_000
 """The cases, the previews, and the work on other orders of events that the search for a weakest
 point may spend on showing that no smaller set exists. Each limit amounts to a few seconds."""
+QUICK_NODES_MAX = 3  # the orders in which so few nodes are lost are quickly tried
 
 Runs = list[list[str]]
 """A class of nodes with equal properties and tasks, split into runs of nodes that are adjacent in
@@ -196,7 +197,11 @@ class Losses:
         if self._lacks_tasks(store):
             return Outcome(store), False
         after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
-        if after is not None and are_complete(after, self.services):
+        # The thorough proof may take a second, which is too long for a search that is quick, or for
+        # one of many cases.
+        is_quick = len(ids) <= QUICK_NODES_MAX or is_limited or self._is_undecided
+        is_quick |= self._ignores_timing
+        if after is not None and are_complete(after, self.services, is_quick=is_quick):
             return None, True
         if self._ignores_timing or step.is_certain:
             return None, False

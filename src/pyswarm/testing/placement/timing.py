@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, combinations
@@ -281,10 +281,12 @@ class OrderSearch:
         has_rules = bool(scheduler.on_neighbours or scheduler.filters or not scheduler.spreads)
         delayed = self._next_delayed_on_lost_node(preview, position)
         has_placements_ahead = bool(position.nodes or updating or delayed or preview.unplaced())
+        is_plain = not (has_rules or updating or scheduler.policies)
+        harmless = self._stops_without_effect(preview, position) if is_plain else frozenset()
         if irrelevant := [
             task
             for task in tasks
-            if not (has_placements_ahead and _can_affect_placement(task, has_rules))
+            if not (has_placements_ahead and _can_affect_placement(task, has_rules, harmless))
         ]:
             return [_Event("", tasks=tuple(irrelevant))]
         tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.created_at))
@@ -305,12 +307,27 @@ class OrderSearch:
             )
         return events
 
+    def _leaving_nodes(self, position: _Position) -> list[Node]:
+        """Return the nodes that the current action takes down or drains."""
+        action = self._actions[position.begun - 1] if position.begun else None
+        return (
+            list(filter(is_invalid_node, action.nodes)) if isinstance(action, NodeChanges) else []
+        )
+
+    def _stops_without_effect(self, preview: Preview, position: _Position) -> frozenset[str]:
+        """Return the ids of the tasks on drained nodes whose replacements need no further node.
+        The room that such a task frees is of no use, and its stop only starts the replacement."""
+        store, nodes = preview.store, self._leaving_nodes(position)
+        leaving = [task for node in nodes for task in store.tasks_of_node(node.id)]
+        awaited = {task.replaces for task in chain(filter(_is_wanted, leaving), preview.unplaced())}
+        stopping = (task for task in leaving if not _is_wanted(task) and task.id not in awaited)
+        return frozenset(task.id for task in stopping if is_invalid_node(store.node(task.node_id)))
+
     def _next_delayed_on_lost_node(self, preview: Preview, position: _Position) -> Task | None:
         """Return the replacement whose restart delay ends next, among those that went to a node
         which the same action takes away. Such a task moves on only after its delay, so the delay
         decides when it competes for room."""
-        action = self._actions[position.begun - 1] if position.begun else None
-        nodes = filter(is_invalid_node, action.nodes) if isinstance(action, NodeChanges) else ()
+        nodes = self._leaving_nodes(position)
         tasks = (task for node in nodes for task in preview.store.tasks_of_node(node.id))
         waiting = (task for task in tasks if task.desired_state is TaskState.READY)
         unnoticed = {node.id for node in position.nodes}
@@ -336,10 +353,11 @@ def _choices(events: Sequence[_Event]) -> Iterator[_Choice]:
     return chain(combinations(events, 1), *subsets)
 
 
-def _can_affect_placement(task: Task, has_rules: bool) -> bool:
-    """Return whether the time at which a task starts or stops can affect a placement."""
+def _can_affect_placement(task: Task, has_rules: bool, harmless: Collection[str]) -> bool:
+    """Return whether the time at which a task starts or stops can affect a placement. ``harmless``
+    has the ids of tasks whose stop is known to have no effect."""
     if task.desired_state > TaskState.COMPLETE:
-        return has_rules or holds_room(task)
+        return task.id not in harmless and (has_rules or holds_room(task))
     return task.origin is TaskOrigin.UPDATED or bool(task.takes_over)
 
 
