@@ -276,7 +276,7 @@ def balance_of(bounds: Bounds, *, is_quick: bool = False) -> Balance:
     """Return the balance after all changes that led to ``bounds``. With ``is_quick``, the last
     change gets no proof by packing, and the result is not cached."""
     if is_quick:
-        return Balance(bounds, bounds.before and balance_of(bounds.before))
+        return Balance(bounds, balance_of(bounds.before) if bounds.before else None)
     changes = [bounds]
     while changes[-1].balance is None and (before := changes[-1].before) is not None:
         changes.append(before)
