@@ -12,7 +12,7 @@ from pyswarm.testing.placement import timing
 
 timing.SAMPLING_WORK_MAX = 1
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def fleet():
     services = [
         p.service("old", replicas=12, reserve_cpu=2),
@@ -21,7 +21,7 @@ def fleet():
     ]
     return p.fleet(p.nodes(12, cpus=2), services).settled().remove("old")
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def checked(fleet):
     p.assert_placed(fleet, "fixed")
 
@@ -33,6 +33,21 @@ def test_unproved_again(fleet):
 
 def test_in_a_fixture(checked):
     pass
+
+def test_in_a_shared_fixture(checked):
+    pass
+
+@pytest.fixture
+def checked_afterwards(fleet):
+    yield
+    p.assert_placed(fleet, "fixed")
+
+def test_in_a_teardown(checked_afterwards):
+    pass
+
+@pytest.mark.filterwarnings("ignore")
+def test_all_warnings_ignored(fleet):
+    p.assert_placed(fleet, "fixed")
 
 def test_proved(fleet):
     p.assert_placed(fleet, "free")
@@ -50,9 +65,19 @@ def test_refused(fleet):
     p.assert_placed(fleet, "fixed")
 """
 
+ON_IMPORT = """
+import test_fleet
+
+test_fleet.test_unproved(test_fleet.fleet.__wrapped__())
+
+def test_during_the_import():
+    pass
+"""
+
 
 def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path):
     (tmp_path / "test_fleet.py").write_text(TESTS)
+    (tmp_path / "test_import.py").write_text(ON_IMPORT)
     output = subprocess.run(
         [sys.executable, "-m", "pytest", "-v", "-rs", "-p", "pyswarm.testing.plugin"],
         cwd=tmp_path,
@@ -64,6 +89,10 @@ def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path)
         "unproved": "SKIPPED",
         "unproved_again": "SKIPPED",
         "in_a_fixture": "SKIPPED",
+        "in_a_shared_fixture": "SKIPPED",
+        "in_a_teardown": "SKIPPED",
+        "all_warnings_ignored": "SKIPPED",
+        "during_the_import": "SKIPPED",
         "proved": "PASSED",
         "later_failure": "FAILED",
         "accepted": "PASSED",

@@ -1,6 +1,7 @@
 """Assertions about a fleet hold in every order of events, and a swarm can be made from a fleet."""
 
 from collections import Counter
+from itertools import count
 
 import pytest
 import trio
@@ -92,6 +93,27 @@ def test_a_service_is_placed_only_after_the_preemptions_of_the_one_before():
     together = p.fleet(nodes, [filler, db, web])
     apart = p.fleet(nodes, [filler, db]).settled().deploy(web)
     assert together.plan.counts("web") == apart.plan.counts("web") == {"a": 1, "b": 1}
+
+
+def test_an_assertion_that_was_interrupted_still_finds_the_bad_order(monkeypatch):
+    apply_events = timing.OrderSearch._apply_events
+    for steps in count():
+        countdown = count(steps, -1)
+
+        def interrupt(*arguments, countdown=countdown):
+            if not next(countdown):
+                raise KeyboardInterrupt
+            apply_events(*arguments)
+
+        monkeypatch.setattr(timing.OrderSearch, "_apply_events", interrupt)
+        fleet = after_a_slow_removal()
+        with pytest.raises((KeyboardInterrupt, AssertionError)) as first:
+            p.assert_placed(fleet, "fixed")
+        if first.type is AssertionError:
+            break
+        with pytest.raises(AssertionError, match=r"It happens if old\.2 stops on b"):
+            p.assert_placed(fleet, "fixed")
+    assert steps > 1
 
 
 def test_the_weakest_point_and_the_capacity_are_those_of_the_worst_order():

@@ -67,8 +67,12 @@ class Balance:
         of the service."""
         self._demands = {demand.group.service_id: demand for demand in bounds.peak}
         self._packing = packing
+        self._packed: set[str] = set()  # further services whose tasks are proved to find room
         if before is not None:
             self._weaken(self._assume(before))
+        for id, demand in self._demands.items() if packing else ():
+            if not self.is_complete(id) and demand.nodes and self._has_room(demand, [demand.nodes]):
+                self._packed.add(id)
 
     def _assume(self, before: Balance) -> dict[str, int]:
         """Make the strongest assumptions. Return the services for which the change may place
@@ -121,10 +125,8 @@ class Balance:
         """Return whether all tasks of a service are placed in every order. Branches and caps are
         kept only if they have room for all its tasks, so either of them proves this."""
         has_room = self._branches.get(service_id) or service_id in self._caps
-        if self.bounds.services[service_id].is_complete or has_room:
-            return True
-        demand = self._demands[service_id] if self._packing else None
-        return bool(demand and demand.nodes and self._has_room(demand, [demand.nodes]))
+        is_proved = has_room or service_id in self._packed
+        return self.bounds.services[service_id].is_complete or bool(is_proved)
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
         """Return the fewest and the most tasks that a service can have on these nodes."""

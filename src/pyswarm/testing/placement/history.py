@@ -161,7 +161,7 @@ class Step:
 
         Raises ``TooManyOrders`` at the end if there may be more.
         """
-        if self._search is None:
+        if self._search is None or self._search.is_interrupted:
             known, steps = self._uncertain_steps(
                 lambda step: step._search is not None and step._search.is_complete
             )

@@ -156,6 +156,9 @@ class OrderSearch:
         self.found: list[Outcome] = []
         self.work: int = 0
         """The work done so far, in the unit of :data:`WORK_MAX`."""
+        self.is_interrupted: bool = False
+        """Whether an exception, such as ``KeyboardInterrupt``, has ended a run halfway. The rest of
+        that run would never be tried, so the search cannot be continued."""
         self._origins, self._actions, self._start = origins, actions, start
         self._branches: deque[tuple[Store, _Position, Iterator[_Choice]]] = deque(
             (origin.store, _Position(events=origin.events), iter([()])) for origin in origins
@@ -168,7 +171,7 @@ class OrderSearch:
     @property
     def is_complete(self) -> bool:
         """Whether ``found`` has every result."""
-        return not self._branches and not self._is_sampling
+        return not (self._branches or self._is_sampling or self.is_interrupted)
 
     def outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
         """Compute the results as they are needed. No further run begins after ``work_max``, or
@@ -179,7 +182,9 @@ class OrderSearch:
                 yield self.found[yielded]
                 yielded += 1
             elif self.work < min(work_max, SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX):
+                self.is_interrupted = True
                 self._try_next_branch()
+                self.is_interrupted = False
             else:
                 raise TooManyOrders
 
