@@ -82,13 +82,13 @@ class VirtualClock(trio.abc.Clock):
         self._sequence = count()
         self._idle = Wakeup()
         self._body = trio.CancelScope()
-        self._failure: Exception | None = None
+        self._failure: BaseException | None = None
 
     def call_at(self, when: float, callback: Callable[[], object]) -> None:
         """Call ``callback`` at the time ``when``. Callbacks for one time keep their order."""
         heapq.heappush(self._queue, (when, next(self._sequence), callback))
 
-    def fail(self, error: Exception) -> None:
+    def fail(self, error: BaseException) -> None:
         """Cancel the block, which then raises ``error``. The first error counts.
 
         Any thread may call this.
@@ -122,13 +122,14 @@ class VirtualClock(trio.abc.Clock):
         self._idle.wake()
         return 0.0
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C must not end a node's step halfway
     async def _run(self, scope: trio.CancelScope) -> None:
         with scope:
             while True:
                 await self._idle.wait()
                 try:
                     self._advance()
-                except Exception as error:  # time must go on, so that the nodes can stop
+                except BaseException as error:  # time must go on, so that the nodes can stop
                     self.fail(error)
 
     def _advance(self) -> None:
@@ -258,7 +259,7 @@ class VirtualGuest(trio.abc.Clock):
             self._tick()
         return True
 
-    def fail(self, error: Exception) -> None:
+    def fail(self, error: BaseException) -> None:
         """End the block of the virtual clock with ``error``, if one is open."""
         if isinstance(clock := self._runner.clock, VirtualClock):
             clock.fail(error)

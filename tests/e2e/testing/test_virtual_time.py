@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import runpy
+import signal
 import subprocess
 import sys
 import time
@@ -144,6 +145,24 @@ async def test_the_error_of_an_application_ends_the_block():
         async with virtual() as swarm:
             await swarm.run_on_managers(application)
             await swarm.advance(1)
+
+
+@pytest.mark.parametrize(
+    ("interrupt", "error"),
+    [(lambda: signal.raise_signal(signal.SIGINT), KeyboardInterrupt), (sys.exit, SystemExit)],
+)
+def test_an_interruption_while_time_passes_ends_the_block(interrupt, error):
+    async def main():
+        async with LocalSwarm(1, 1, virtual_time=True) as swarm:
+            swarm._world.clock.call_at(trio.current_time() + 1, interrupt)
+            await swarm.advance("1m")
+
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(error):
+            trio.run(main)
+    finally:
+        signal.signal(signal.SIGINT, previous)
 
 
 async def test_a_broken_invariant_ends_the_block(monkeypatch):
