@@ -84,9 +84,12 @@ def pytest_runtest_makereport_if_unproved(
 
 def _shared_results(item: pytest.Item) -> Iterator[str]:
     """Yield the unproved results of a test's fixtures and of its module."""
+    # Only the request knows the fixtures that were asked for with `getfixturevalue`.
+    request = getattr(item, "funcargs", {}).get("request", item)
+    used = {"", *getattr(request, "fixturenames", ())}
     for node in item.listchain():
         for fixture, texts in node.stash.get(_UNPROVED, {}).items():
-            if texts and (node is item or fixture in ("", *getattr(item, "fixturenames", ()))):
+            if fixture in used:
                 yield from texts
 
 

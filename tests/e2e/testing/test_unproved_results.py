@@ -37,6 +37,9 @@ def test_in_a_fixture(checked):
 def test_in_a_shared_fixture(checked):
     pass
 
+def test_in_a_fixture_by_name(request):
+    request.getfixturevalue("checked")
+
 @pytest.fixture
 def checked_afterwards(fleet):
     yield
@@ -90,6 +93,7 @@ def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path)
         "unproved_again": "SKIPPED",
         "in_a_fixture": "SKIPPED",
         "in_a_shared_fixture": "SKIPPED",
+        "in_a_fixture_by_name": "SKIPPED",
         "in_a_teardown": "SKIPPED",
         "all_warnings_ignored": "SKIPPED",
         "during_the_import": "SKIPPED",
