@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 import inspect
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -130,6 +131,14 @@ def leaves_no_thread() -> Iterator[None]:
     yield
     new = [one.name for one in threading.enumerate() if one not in before]
     assert [name for name in new if name.startswith("pyswarm")] == []
+
+
+@pytest.fixture
+def default_sigint() -> Iterator[None]:
+    """Let SIGINT raise ``KeyboardInterrupt``. A shell's background job would ignore it."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
 
 
 @pytest.fixture

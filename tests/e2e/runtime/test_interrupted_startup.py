@@ -33,18 +33,14 @@ async def test_startup_can_be_cancelled() -> None:
     assert scope.cancelled_caught
 
 
+@pytest.mark.usefixtures("default_sigint")
 def test_ctrl_c_interrupts_startup() -> None:
     async def main() -> None:
         async with Cluster.init(executor=Interrupted(lambda: os.kill(os.getpid(), signal.SIGINT))):
             await trio.sleep_forever()
 
-    # A shell's background job ignores Ctrl-C.
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            trio.run(main)
-    finally:
-        signal.signal(signal.SIGINT, before)
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(main)
 
 
 @pytest.mark.parametrize("way", [Cluster.init, Cluster.open_or_init])

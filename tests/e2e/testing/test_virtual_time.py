@@ -151,18 +151,15 @@ async def test_the_error_of_an_application_ends_the_block():
     ("interrupt", "error"),
     [(lambda: signal.raise_signal(signal.SIGINT), KeyboardInterrupt), (sys.exit, SystemExit)],
 )
+@pytest.mark.usefixtures("default_sigint")
 def test_an_interruption_while_time_passes_ends_the_block(interrupt, error):
     async def main():
         async with LocalSwarm(1, 1, virtual_time=True) as swarm:
             swarm._world.clock.call_at(trio.current_time() + 1, interrupt)
             await swarm.advance("1m")
 
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        with pytest.raises(error):
-            trio.run(main)
-    finally:
-        signal.signal(signal.SIGINT, previous)
+    with pytest.raises(error):
+        trio.run(main)
 
 
 async def test_a_broken_invariant_ends_the_block(monkeypatch):

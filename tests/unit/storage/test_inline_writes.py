@@ -7,7 +7,6 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 import trio
@@ -240,15 +239,7 @@ def test_cpu_wait_time_is_read_where_the_kernel_reports_it(monkeypatch) -> None:
     waits.close()
 
 
-@pytest.fixture
-def interruptible() -> Iterator[None]:
-    """Ctrl-C is Python's own: what runs the tests in the background has it ignored."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
-
-
-@pytest.mark.usefixtures("interruptible")
+@pytest.mark.usefixtures("default_sigint")
 def test_keyboard_interrupt_is_not_treated_as_a_disk_failure(tmp_path) -> None:
     """It comes once the write is done, and the storage takes the next one."""
 
