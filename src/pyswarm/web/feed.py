@@ -12,6 +12,7 @@ status treats its state as outdated too.
 from __future__ import annotations
 
 import json
+import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
@@ -20,6 +21,7 @@ from typing import Any, Protocol
 
 import trio
 
+from pyswarm.docker.api.errors import BUG
 from pyswarm.errors import Compacted, SwarmError, Unavailable
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import leaves
@@ -32,6 +34,8 @@ from pyswarm.sdk.status import Status
 from pyswarm.store import Change
 from pyswarm.store.sizes import retained_size
 from pyswarm.web.overview import KINDS, Overview
+
+logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 
 class DashboardSource(Protocol):
@@ -138,19 +142,20 @@ class Feed:
             sending.send_nowait(self._error_message())
         self._viewers.add(sending)
         self._viewer_arrived.set()
-        try:
-            yield HEARTBEAT
-            async with receiving:
+        # Not `async with`: other tasks would run, and send to the closed channel, before the viewer
+        # is removed.
+        with sending, receiving:
+            try:
+                yield HEARTBEAT
                 while True:
                     data = HEARTBEAT
                     with trio.move_on_after(KEEPALIVE_S):
                         data = await receiving.receive()
                     yield data
-        except trio.EndOfChannel:
-            pass  # the viewer was too slow
-        finally:
-            self._viewers.discard(sending)
-            sending.close()
+            except trio.EndOfChannel:
+                pass  # the viewer was too slow
+            finally:
+                self._viewers.discard(sending)
 
     def _send(self, data: bytes) -> None:
         for viewer in tuple(self._viewers):
@@ -187,10 +192,15 @@ class Feed:
             except* Compacted:
                 pass  # the feed was too slow, or a snapshot replaced the store: list again
             except* SwarmError as group:
-                self._is_loaded = False
-                self._problem = str(next(leaves(group)))
-                self._send(self._error_message())
-                await trio.sleep(RETRY_S)
+                await self._report_and_pause(str(next(leaves(group))))
+            except* Exception:  # a fault of the dashboard must not end the node that serves it
+                logger.exception("the dashboard's feed failed and starts again")
+                await self._report_and_pause(BUG)
+
+    async def _report_and_pause(self, problem: str) -> None:
+        self._is_loaded, self._problem = False, problem
+        self._send(self._error_message())
+        await trio.sleep(RETRY_S)
 
     async def _cancel_without_viewers(self, scope: trio.CancelScope) -> None:
         idle_s = 0.0
