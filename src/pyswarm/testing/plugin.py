@@ -11,8 +11,8 @@ relies on an unproved result of a fleet runs to its end, and is then reported as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
@@ -27,70 +27,16 @@ from pyswarm.testing.seeds import (
     pytest_runtest_call as pytest_runtest_call,
     pytest_runtest_makereport as pytest_runtest_makereport,
 )
-from pyswarm.testing.unproved import record_unproved
+from pyswarm.testing.unproved_reports import (
+    pytest_fixture_setup as pytest_fixture_setup,
+    pytest_make_collect_report as pytest_make_collect_report,
+    pytest_runtest_makereport_if_unproved as pytest_runtest_makereport_if_unproved,
+    pytest_runtest_protocol as pytest_runtest_protocol,
+)
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Block
     from pyswarm.testing.local import LocalSwarm
-
-_UNPROVED = pytest.StashKey[dict[str, list[str]]]()
-"""The unproved results of a test or collector, under "", and of each fixture with its scope."""
-
-
-@contextmanager
-def _record_for(node: pytest.Item | pytest.Collector, fixture: str = "") -> Iterator[None]:
-    with record_unproved() as texts:
-        node.stash.setdefault(_UNPROVED, {})[fixture] = texts
-        yield
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
-    """Collect the unproved results of importing a test module."""
-    with _record_for(collector):
-        return (yield)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
-    """Collect the unproved results of a fixture, which later tests may share."""
-    with _record_for(request.node, request.fixturename or ""):
-        return (yield)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Collect the unproved results of a test and its teardown."""
-    with _record_for(item):
-        return (yield)
-
-
-@pytest.hookimpl(wrapper=True, specname="pytest_runtest_makereport")
-def pytest_runtest_makereport_if_unproved(
-    item: pytest.Item,
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Report a test or its teardown as skipped if it would pass, but has an unproved result."""
-    report = yield
-    if report.when == "setup":
-        return report
-    own = item.stash.get(_UNPROVED, {}).get("", [])
-    unproved = [*own, *(_shared_results(item) if report.when == "call" else ())]
-    own.clear()  # so that the teardown reports only its own results
-    if unproved and report.passed:
-        line = (item.location[1] or 0) + 1
-        report.outcome, report.longrepr = "skipped", (str(item.path), line, unproved[0])
-    return report
-
-
-def _shared_results(item: pytest.Item) -> Iterator[str]:
-    """Yield the unproved results of a test's fixtures and of its module."""
-    # Only the request knows the fixtures that were asked for with `getfixturevalue`.
-    request = getattr(item, "funcargs", {}).get("request", item)
-    used = {"", *getattr(request, "fixturenames", ())}
-    for node in item.listchain():
-        for fixture, texts in node.stash.get(_UNPROVED, {}).items():
-            if fixture in used:
-                yield from texts
 
 
 @pytest.fixture

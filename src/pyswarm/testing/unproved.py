@@ -11,10 +11,13 @@ import inspect
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any, NamedTuple
 
 from pyswarm.exports import exported_by
 
-_recorders: list[list[str]] = []
+_Filter = tuple[Any, ...]  # an entry of `warnings.filters`, which begins with its action
+
+_recorders: list[tuple[list[Unproved], list[_Filter]]] = []
 
 
 @exported_by("pyswarm.testing.placement")
@@ -37,28 +40,43 @@ def warn_unproved(text: str) -> None:
     module = frame.f_globals.get("__name__", "")
     # Without a registry, the warning is not limited to its first occurrence.
     warnings.warn_explicit(text, UnprovedWarning, frame.f_code.co_filename, frame.f_lineno, module)
-    if _recorders and not _is_accepted(text, module):
-        _recorders[-1].append(text)
+    result = Unproved(text, module)
+    rule = result.filter()
+    for results, outer_filters in _recorders:
+        if rule is None or rule[0] != "ignore" or rule in outer_filters:
+            results.append(result)
 
 
-def _is_accepted(text: str, module: str) -> bool:
-    """Return whether a filter ignores the warning by its class. A filter for all warnings says
-    nothing about whether an unproved test should pass."""
-    actions = (
-        action
-        for action, texts, category, modules, _ in warnings.filters
-        if category is UnprovedWarning
-        if (texts is None or texts.match(text)) and (modules is None or modules.match(module))
-    )
-    return next(actions, None) == "ignore"
+class Unproved(NamedTuple):
+    """The text of an :class:`UnprovedWarning`, and the module that caused it."""
+
+    text: str
+    module: str
+
+    def filter(self) -> _Filter | None:
+        """Return the current warning filter that names this warning by its class. A filter for all
+        warnings says nothing about whether an unproved test should pass."""
+        for rule in warnings.filters:
+            _, texts, category, modules, _ = rule
+            if (
+                category is UnprovedWarning
+                and (texts is None or texts.match(self.text))
+                and (modules is None or modules.match(self.module))
+            ):
+                return rule
+        return None
+
+    def action(self) -> str:
+        """Return the action of that filter, or "" if there is none."""
+        return rule[0] if (rule := self.filter()) else ""
 
 
 @contextmanager
-def record_unproved() -> Iterator[list[str]]:
-    """Collect the text of each :class:`UnprovedWarning` that the user has not accepted. If blocks
-    are nested, only the innermost gets it."""
-    _recorders.append(texts := list[str]())
+def record_unproved() -> Iterator[list[Unproved]]:
+    """Collect the unproved results of a block, except those that the block itself has accepted with
+    a filter. Earlier filters do not count, since other tests may share the block's results."""
+    _recorders.append((results := list[Unproved](), list(warnings.filters)))
     try:
-        yield texts
+        yield results
     finally:
         _recorders.pop()

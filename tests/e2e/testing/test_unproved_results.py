@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 TESTS = """
-import pytest
+import pytest, unittest, warnings
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 
@@ -66,6 +66,62 @@ def test_accepted(fleet):
 @pytest.mark.filterwarnings("error::pyswarm.testing.placement.UnprovedWarning")
 def test_refused(fleet):
     p.assert_placed(fleet, "fixed")
+
+@pytest.fixture(scope="module")
+def accepted_first(fleet):
+    p.assert_placed(fleet, "fixed")
+
+@pytest.mark.filterwarnings("ignore::pyswarm.testing.placement.UnprovedWarning")
+def test_accepts_shared_results(accepted_first, checked):
+    pass
+
+def test_after_another_test_accepted(accepted_first):
+    pass
+
+@pytest.mark.filterwarnings("error::pyswarm.testing.placement.UnprovedWarning")
+def test_refuses_a_shared_result(accepted_first):
+    pass
+
+@pytest.fixture(scope="module")
+def accepting(fleet):
+    with warnings.catch_warnings(action="ignore", category=p.UnprovedWarning):
+        p.assert_placed(fleet, "fixed")
+
+def test_accepted_by_its_fixture(accepting):
+    pass
+
+@pytest.fixture(scope="module")
+def inner(fleet):
+    p.assert_placed(fleet, "fixed")
+
+@pytest.fixture(scope="module", params=["new", "cached"])
+def outer(request):
+    request.getfixturevalue("inner")
+
+@pytest.mark.parametrize("user", [1, 2])
+def test_nested(outer, user):
+    pass
+
+class TestOverride:
+    @pytest.fixture
+    def checked(self):
+        pass
+
+    def test_overridden_fixture(self, checked):
+        pass
+
+class TestExtension:
+    @pytest.fixture
+    def checked(self, checked):
+        pass
+
+    def test_extended_fixture(self, checked):
+        pass
+
+class TestCase(unittest.TestCase):
+    def test_in_a_subtest(self):
+        with self.subTest():
+            test_unproved(fleet.__wrapped__())
 """
 
 ON_IMPORT = """
@@ -88,7 +144,7 @@ def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path)
         capture_output=True,
         text=True,
     ).stdout
-    assert dict(re.findall(r"::test_(\w+) ([A-Z]+)", output)) == {
+    assert dict(re.findall(r"::test_(\S+) ([A-Z]+)", output)) == {
         "unproved": "SKIPPED",
         "unproved_again": "SKIPPED",
         "in_a_fixture": "SKIPPED",
@@ -101,6 +157,17 @@ def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path)
         "later_failure": "FAILED",
         "accepted": "PASSED",
         "refused": "FAILED",
+        "accepts_shared_results": "PASSED",
+        "after_another_test_accepted": "SKIPPED",
+        "refuses_a_shared_result": "FAILED",
+        "accepted_by_its_fixture": "PASSED",
+        "nested[new-1]": "SKIPPED",
+        "nested[new-2]": "SKIPPED",
+        "nested[cached-1]": "SKIPPED",
+        "nested[cached-2]": "SKIPPED",
+        "overridden_fixture": "PASSED",
+        "extended_fixture": "SKIPPED",
+        "in_a_subtest": "SKIPPED",
     }
     assert "SKIPPED [1] test_fleet.py:21: unproved placement assertion" in output
     assert "test_fleet.py:22: UnprovedWarning: unproved placement assertion" in output
