@@ -22,7 +22,7 @@ from typing import Any, Protocol
 import trio
 
 from pyswarm.docker.api.errors import BUG
-from pyswarm.errors import Compacted, SwarmError, Unavailable
+from pyswarm.errors import Compacted, SwarmError
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.model import Node, Service, Task
@@ -130,10 +130,13 @@ class Feed:
     # -- viewers
 
     async def watch(self) -> AsyncIterator[bytes]:
-        """Yield all rows, then their changes, as server-sent events. Raises ``Unavailable`` if too
-        many viewers are connected."""
+        """Yield all rows, then their changes, as server-sent events; or only a refusal if too many
+        viewers are connected."""
         if len(self._viewers) >= VIEWERS_MAX:
-            raise Unavailable(f"{VIEWERS_MAX} dashboards are open", hint="close one of them")
+            # After an HTTP error, a browser would neither see the reason nor try again.
+            text = f"{VIEWERS_MAX} dashboards are open, which is the limit. Close one of them."
+            yield message("refused", {"text": text})
+            return
         sending, receiving = trio.open_memory_channel[bytes](QUEUED_MAX)
         if self._is_loaded:
             self._flush()  # only existing viewers need the changes; the new one gets all rows

@@ -17,6 +17,7 @@ from browser import CHROMIUM, browser
 from pyswarm import Cluster
 from pyswarm.errors import InvalidArgument
 from pyswarm.testing import LocalSwarm
+from pyswarm.web import feed
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 
@@ -49,8 +50,8 @@ async def migrate(task) -> int:
 
 async def shows(tab, selector: str, *texts: str) -> None:
     """Wait until an element contains all texts; none of them may have become markup."""
-    content = f"document.querySelector({selector!r}).textContent"
-    await tab.until(f"{list(texts)}.every(text => {content}.includes(text))")
+    content = f"document.querySelector({selector!r})?.textContent"
+    await tab.until(f"{list(texts)}.every(text => {content}?.includes(text))")
     assert not await tab.run("document.querySelectorAll('[onerror]').length")
 
 
@@ -224,6 +225,20 @@ async def test_dashboard_reconnects_after_its_node_restarts(tmp_path) -> None:
         address = page.url.removeprefix("http://").rstrip("/")
         async with Cluster.open(state_dir) as cluster, cluster.web(address):
             await tab.until(f"{trouble}.hidden && {shown}")
+
+
+@pytest.mark.long
+@needs_chromium
+async def test_a_viewer_beyond_the_limit_sees_the_reason_until_there_is_room(monkeypatch) -> None:
+    monkeypatch.setattr(feed, "VIEWERS_MAX", 0)
+    async with (
+        LocalSwarm(managers=1, workers=0) as swarm,
+        swarm["node-1"].web("127.0.0.1:0") as page,
+        browser(page.url) as tab,
+    ):
+        await shows(tab, "#trouble", "0 dashboards are open")
+        monkeypatch.undo()
+        await tab.until(f"!!{CARD % 'node-1'}")
 
 
 def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:

@@ -96,8 +96,12 @@ function connect() {
     drawStatus();
   });
   on("trouble", ({ text }) => fail(text));
-  feed.addEventListener("error", () =>
-    fail("The connection to the server was lost. The dashboard keeps trying to reconnect."));
+  let refusal = ""; // the server ends the connection after it
+  on("refused", ({ text }) => (refusal = text));
+  feed.addEventListener("error", () => {
+    fail(refusal || "The connection to the server was lost. The dashboard keeps trying to reconnect.");
+    refusal = "";
+  });
 }
 
 function fail(text) {
