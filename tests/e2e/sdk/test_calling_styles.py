@@ -11,18 +11,19 @@ import inspect
 import io
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import attrs
 import pytest
 import trio
+import trio.testing
 
 import pyswarm
 from pyswarm import CallableExecutor, Converged, MemoryNetwork, blocking
 from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence
+from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence, Unavailable
 from swarms import WAIT_S
 
 
@@ -371,3 +372,23 @@ def test_a_controller_owns_what_it_creates(caller: Caller) -> None:
         assert await done(cluster.services.list()) == []
 
     caller.run(behaviour)
+
+
+async def test_closing_a_client_during_a_watch_logs_no_lost_connection(tmp_path, caplog):
+    @attrs.frozen
+    class Flag:
+        is_on: bool
+
+    async def watch(cluster, task_status):
+        with suppress(Unavailable):
+            async for _ in cluster.objects(Flag).watch():
+                task_status.started()
+
+    connect = pyswarm.Cluster.connect
+    async with daemon(tmp_path), connect(tmp_path / "control.sock") as writer:
+        await writer.objects(Flag).create("flag", Flag(True))
+        for _ in range(5):  # the order of the tasks that are woken is random
+            async with trio.open_nursery() as nursery, connect(tmp_path / "control.sock") as reader:
+                await nursery.start(watch, reader)
+                await trio.testing.wait_all_tasks_blocked()
+    assert "watch.waiting" not in caplog.text

@@ -44,4 +44,5 @@ async def open_connection(
     with closing(Connection(repeats_calls=True, lost=LOST)) as connection:
         async with run_alongside(partial(failover.run, connection)):
             await connection.established.wait()
-            yield NetworkBackend(connection, write=write)
+            with closing(connection):  # first, so that watches do not report a lost socket
+                yield NetworkBackend(connection, write=write)

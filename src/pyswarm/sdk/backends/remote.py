@@ -159,7 +159,8 @@ async def open_connection(
     with closing(connection):
         async with run_alongside(functools.partial(connection.run_on_demand, socket_path(url))):
             await connection.established.wait()
-            yield RemoteBackend(connection, write=write)
+            with closing(connection):  # first, so that watches do not report a lost socket
+                yield RemoteBackend(connection, write=write)
 
 
 @functools.cache
