@@ -404,6 +404,7 @@ class TaskNames:
         with scope:
             await self.server.serve(asker, sockets, forwarder)
 
+    @trio.lowlevel.enable_ki_protection
     async def _follow(self) -> None:
         """Rewrite the hosts files when names have changed."""
         while True:

@@ -116,6 +116,7 @@ class PortWatcher:
         """Stop polling a task."""
         self._watches.pop(task_id, None)
 
+    @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:
         """Poll the tasks until this call is cancelled."""
         while True:

@@ -198,6 +198,7 @@ class ExecutorBridge:
         pending[operation] = _Pending()
         self._nursery.start_soon(self._run, effect, pending, superseded)
 
+    @trio.lowlevel.enable_ki_protection
     async def _run(
         self, effect: Perform, pending: dict[Operation, _Pending], superseded: list[_Pending]
     ) -> None:
@@ -348,6 +349,7 @@ class ExecutorBridge:
                 return attrs.evolve(exited, reason=f"{reason}{f'; {cause}' if cause else ''}")
         return exited
 
+    @trio.lowlevel.enable_ki_protection
     async def _rejoin(self, effect: Perform) -> None:
         """Restore the networks of a task that survived a restart of its node."""
         networks, executor = self.networks, self.executor

@@ -468,6 +468,7 @@ class _Runner:
             cancel()
         return codes[-1]
 
+    @trio.lowlevel.enable_ki_protection  # a call that has started must also be recorded
     def _spawn(
         self,
         work: Callable[[_AsyncFunction], Awaitable[None]],

@@ -62,6 +62,7 @@ class KeyWrapper:
                     with trio.CancelScope(shield=True), trio.move_on_after(LAST_TRY_S):
                         await self._wrap()
 
+    @trio.lowlevel.enable_ki_protection
     async def _run(self) -> None:
         while True:
             await self._changed.wait()

@@ -563,6 +563,7 @@ class RunningNode:
         """Stop at once, as if the process had died. This is meant for failure tests."""
         self._on_halted(Halted(CRASHED))
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C must not end the node before its tasks
     async def run(self, executor: Any, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Drive the machine until it halts. This method is shielded from cancellation, so that a
         cancelled node can stop cleanly while its executor still runs. Only :meth:`end` ends it
@@ -649,6 +650,7 @@ def _is_permanent(error: Unavailable) -> bool:
 
 
 @asynccontextmanager
+@trio.lowlevel.enable_ki_protection
 async def run_node(
     machine: NodeMachine,
     *,

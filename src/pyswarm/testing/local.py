@@ -441,6 +441,7 @@ class LocalSwarm(ApiObject, Closeable):
             yield self
 
     @asynccontextmanager
+    @trio.lowlevel.enable_ki_protection  # nodes must not be left half started or stopped
     async def _run(self) -> AsyncIterator[LocalSwarm]:
         self._check_loop()
         with plain_errors():
@@ -494,6 +495,7 @@ class LocalSwarm(ApiObject, Closeable):
                 for name in others[len(managers) :]:
                     nursery.start_soon(self._join, name, "worker")
 
+    @trio.lowlevel.enable_ki_protection
     async def _join(self, name: str, role: str, **extra_options: object) -> Cluster:
         managers = [node for node in self.managers if node.is_manager]
         token = await managers[0].join_token(role)
@@ -552,6 +554,7 @@ class _Node:
         self._left = trio.Event()
 
     @classmethod
+    @trio.lowlevel.enable_ki_protection
     async def run(cls, block: Any, *, task_status: trio.TaskStatus[_Node]) -> None:
         """Run the node until :meth:`stop` is called."""
         node: _Node | None = None
@@ -586,6 +589,7 @@ class _Node:
             if not self.cluster._member.has_stopped:  # a real program would have died with its node
                 raise
 
+    @trio.lowlevel.enable_ki_protection
     async def stop(self) -> None:
         """Stop the node cleanly, after its applications."""
         self._applications.cancel_scope.cancel()

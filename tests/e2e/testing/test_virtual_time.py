@@ -21,7 +21,7 @@ import trio.testing
 from pyswarm import CallableExecutor, Cluster
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from pyswarm.sim.logdisk import LogDisk
-from pyswarm.testing import LocalSwarm
+from pyswarm.testing import LocalSwarm, placement
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
@@ -160,6 +160,28 @@ def test_an_interruption_while_time_passes_ends_the_block(interrupt, error):
 
     with pytest.raises(error):
         trio.run(main)
+
+
+def test_ctrl_c_is_deferred_while_a_swarm_begins_to_wait():
+    """A task that is interrupted there may be woken after its end, which breaks trio's loop."""
+    exposed = set()
+
+    def note_call(frame, event, _):
+        is_wait = event == "call" and frame.f_code.co_name == "wait_task_rescheduled"
+        if is_wait and not trio.lowlevel.currently_ki_protected():
+            exposed.add(trio.lowlevel.current_task().name)
+
+    async def main():
+        fleet = placement.fleet(placement.nodes(2), [placement.service("web")])
+        async with LocalSwarm.from_fleet(fleet, virtual_time=True):
+            await trio.sleep(1)
+
+    sys.setprofile(note_call)
+    try:
+        trio.run(main)
+    finally:
+        sys.setprofile(None)
+    assert {name.rpartition(".")[2] for name in exposed} == {"main"}  # the program's own sleep
 
 
 async def test_a_broken_invariant_ends_the_block(monkeypatch):
@@ -303,7 +325,7 @@ def test_controllers_and_filters_repeat_for_a_seed():
 
 MARKED = """
 import pytest
-from pyswarm.testing import LocalSwarm
+from pyswarm.testing import LocalSwarm, placement
 
 @pytest.mark.swarm_faults(seeds=3)
 async def test_seeds(swarm_seed):

@@ -131,6 +131,7 @@ def _check_clock(settings: Settings) -> None:
 DESCRIBE_EVERY_S = 20.0  # as in Swarm
 
 
+@trio.lowlevel.enable_ki_protection
 async def refresh_description(
     node: RunningNode, describe: Callable[[], NodeDescription], check: SelfCheck
 ) -> None:
