@@ -127,6 +127,21 @@ class UpdateStatus:
 
 @value
 @attrs.frozen(weakref_slot=False)
+class RolledBackSpec:
+    """The spec that a service was last rolled back from."""
+
+    digest: str
+    """Identifies what the tasks of that spec ran."""
+    count: int
+    """How often in a row that spec was rolled back."""
+    at: float
+    """When it was last rolled back, in seconds since the epoch."""
+    reason: str
+    """Why it was rolled back."""
+
+
+@value
+@attrs.frozen(weakref_slot=False)
 class JobStatus:
     """The current iteration of a job, and when it began (Unix time; 0 for a job on a schedule that
     has not run yet)."""
@@ -186,6 +201,11 @@ class Service(Serializable):
     """For a sticky service, the id of the node that each slot returns to, from slot 1 on."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this object. Removing the owner removes it."""
+    rolled_back: RolledBackSpec | None = attrs.field(default=None, metadata=since(5))
+    """The spec that was last rolled back. A controller can start it again only after a pause."""
+    is_autoscaled: bool = attrs.field(default=False, metadata=since(5))
+    """Whether an autoscaler has managed the service. A deployment that names no number of replicas
+    then keeps the current number."""
 
 
 @value
@@ -539,6 +559,17 @@ class Network(Serializable):
 
 @value
 @attrs.frozen(weakref_slot=False)
+class Predecessors:
+    """The earlier versions that rotations have replaced by a secret or config."""
+
+    first_name: str
+    """The name of the first version."""
+    digests: tuple[bytes, ...] = attrs.field(default=(), repr=False)
+    """Keyed digests of their payloads, by which an outdated stack file is recognized."""
+
+
+@value
+@attrs.frozen(weakref_slot=False)
 class Secret(Serializable):
     """A secret. Only the tasks that use it can read its payload."""
 
@@ -561,6 +592,8 @@ class Secret(Serializable):
     which another version has at present."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this object. Removing the owner removes it."""
+    predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
+    """The versions that it replaces, if a rotation created it."""
 
 
 @value
@@ -585,6 +618,8 @@ class Config(Serializable):
     which another version has at present."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this object. Removing the owner removes it."""
+    predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
+    """The versions that it replaces, if a rotation created it."""
 
 
 @value
@@ -682,6 +717,8 @@ class Extension(Serializable):
     updated_at: float = 0.0
     has_finalizer: bool = attrs.field(default=False, metadata=since(3))
     """Whether a removed object of this kind stays until its controller has finalized it."""
+    finalizer_version: int = attrs.field(default=1, metadata=since(5))
+    """The newest version of the kind's class whose controller has registered that finalizer."""
 
 
 @value
@@ -707,6 +744,8 @@ class Resource(Serializable):
     """The id of the object whose controller created this object. Removing the owner removes it."""
     running_since: float = attrs.field(default=0.0, metadata=since(4))
     """When the controller's present call began, if that call is taking long; otherwise 0."""
+    unsettled_since: float = attrs.field(default=0.0, metadata=since(5))
+    """When its removal began, or else since when its controller has been failing; otherwise 0."""
 
 
 @value
@@ -736,6 +775,8 @@ class Lock(Serializable):
     """When it last changed, in seconds since the epoch."""
     limit: int = attrs.field(default=1, metadata=since(4))
     """The maximum number of holders, itself included, with which this caller shares the lock."""
+    rank: int = attrs.field(default=0, metadata=since(5))
+    """How new the caller is, if it is a controller. It yields to a waiter of a higher rank."""
 
     @property
     def is_held(self) -> bool:

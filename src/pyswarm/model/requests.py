@@ -58,6 +58,8 @@ class UpdateService:
     reason: str = attrs.field(default="", metadata=since(2))
     """The reason that a program gives for changing only the number of replicas. Such a change does
     not disturb an update, and a rollback does not undo it."""
+    autoscale: bool = attrs.field(default=False, metadata=since(5))
+    """Only records that an autoscaler manages the service. The version and spec are ignored."""
 
 
 @value
@@ -97,6 +99,8 @@ class CreateSecret:
     version_of: str = attrs.field(default="", metadata=since(2))
     """If this is a new version of a stack's secret: the name that stack files use for it, which
     another version has at present."""
+    replaces: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
+    """In a rotation, the ids of the versions that it replaces, oldest first."""
 
 
 @value
@@ -129,6 +133,7 @@ class CreateConfig:
     payload: Sealed | None = None
     id: str = ""
     version_of: str = attrs.field(default="", metadata=since(2))
+    replaces: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
 
 
 @value
@@ -232,6 +237,8 @@ class CreateObject:
     name: str = attrs.field(default="", metadata=since(3))
     payload: bytes = attrs.field(default=b"", repr=False, metadata=since(3))
     labels: Labels = attrs.field(default=no_labels, metadata=since(3))
+    class_version: int = attrs.field(default=0, metadata=since(5))
+    """The version of the class that describes ``payload``. 0 stands for version 1."""
 
 
 @value
@@ -243,6 +250,9 @@ class UpdateObject:
     generation: int = attrs.field(default=0, metadata=since(3))
     payload: bytes = attrs.field(default=b"", repr=False, metadata=since(3))
     labels: Labels = attrs.field(default=no_labels, metadata=since(3))
+    class_version: int = attrs.field(default=0, metadata=since(5))
+    """As in :class:`CreateObject`. Earlier releases always send 0, so a request with 0 cannot
+    replace an object of a later version."""
 
 
 @value
@@ -262,6 +272,7 @@ class SetFinalizer:
 
     kind: str = attrs.field(default="", metadata=since(3))
     enabled: bool = attrs.field(default=False, metadata=since(3))
+    class_version: int = attrs.field(default=1, metadata=since(5))
 
 
 @value
@@ -362,6 +373,7 @@ class AcquireLock:
     pid: int = attrs.field(default=0, metadata=since(3))
     wait: bool = attrs.field(default=True, metadata=since(3))
     limit: int = attrs.field(default=1, metadata=since(4))
+    rank: int = attrs.field(default=0, metadata=since(5))
 
 
 @value

@@ -39,7 +39,7 @@ from pyswarm.model.states import (
     Role,
     UpdateOrder,
 )
-from pyswarm.model.value import Spec, at_least, unordered
+from pyswarm.model.value import Spec, at_least, since, unordered
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -492,6 +492,8 @@ class ResourceSpec(Spec):
     kind: str
     payload: bytes = attrs.field(default=b"", repr=False)
     labels: Labels = no_labels
+    class_version: int = attrs.field(default=1, metadata=since(5))
+    """The version of the application's class that describes ``payload``."""
 
 
 # Possible entries of ``TaskSpec.given``: parts that a request had without content.
