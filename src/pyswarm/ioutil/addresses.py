@@ -1,6 +1,7 @@
 """The addresses at which a node listens, and that it advertises to others.
 
 A listening address is ``host``, ``host:port`` or ``interface[:port]``; without a port it is 2377.
+As in Docker, both wildcard addresses cover IPv4 and IPv6.
 The advertised address defaults to the listening address if that names one host, else to the only
 address of this system; with several, the user must choose. The error messages are Docker's.
 """
@@ -10,6 +11,8 @@ from __future__ import annotations
 import ipaddress
 import re
 import socket
+from contextlib import suppress
+from itertools import product
 
 import attrs
 
@@ -102,6 +105,26 @@ def listen_address(text: str | None, preferred: str | None = None) -> HostPort:
     except InvalidArgument:
         raise InvalidArgument(f"could not parse listen address {_quote(text)}") from None
     return attrs.evolve(address, host=_resolve(address.host, BAD_LISTEN))
+
+
+def bind_tcp(address: HostPort) -> socket.socket:
+    """Return a TCP socket that is bound to the address. Raises ``OSError``.
+
+    A wildcard address covers both IP versions, unless IPv6 is missing or has the port in use.
+    """
+    if address.host == "0.0.0.0":
+        with suppress(OSError):
+            return bind_tcp(HostPort("::", address.port))
+    sock = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if address.host == "::":
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        sock.bind((address.host, address.port))
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
 
 def advertise_address(text: str | None, listen: HostPort, preferred: str | None = None) -> HostPort:
@@ -219,21 +242,21 @@ def _can_listen_at(host: str) -> bool:
 
 
 def system_addresses(version: int = 4) -> list[tuple[str, str]]:
-    """Return (interface, address of IP ``version``) for each address of this system, in order of
-    preference.
+    """Return (interface, address) for the addresses that this system may advertise. They are of IP
+    ``version``, unless only the other version leads to other hosts.
 
     As in Docker, virtual interfaces (mostly bridges to containers) are used only if no physical
     interface has an address, as is the case inside a container. The bridges of container engines
     and the gateways of nodes come last: they lead to no other host.
     """
     up = [interface for interface in interfaces() if interface.is_up and not interface.is_loopback]
-    up = [interface for interface in up if interface.usable(version)]
     devices = [interface for interface in up if not interface.kind]
     others = [interface for interface in up if not CONTAINER_INTERFACES.fullmatch(interface.name)]
-    chosen = devices or others or up
-    return [
-        (interface.name, address) for interface in chosen for address in interface.usable(version)
-    ]
+    versions = (version, 6 if version == 4 else 4)
+    for wanted, chosen in (*product(versions, (devices, others)), *product(versions, (up,))):
+        if found := [(one.name, address) for one in chosen for address in one.usable(wanted)]:
+            return found
+    return []
 
 
 def _version(host: str) -> int:

@@ -25,6 +25,7 @@ import trio
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.addresses import HostPort, bind_tcp
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.machine import Caller
@@ -83,7 +84,7 @@ def parse_address(text: str, *, tls: bool = False) -> ListenAddress:
     except ValueError:
         raise InvalidArgument(
             f"cannot listen at {text!r}: expected an IP address",
-            hint=f"tcp://0.0.0.0:{TLS_PORT} listens at all IPv4 addresses",
+            hint=f"tcp://0.0.0.0:{TLS_PORT} listens at all addresses",
         ) from None
     if port is None:
         port = TLS_PORT if tls else TCP_PORT
@@ -209,11 +210,8 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
 def _open(address: ListenAddress) -> socket.socket:
     if address.path:
         return _open_unix(address.path)
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = bind_tcp(HostPort(address.host, address.port))
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.bind((address.host, address.port))
         sock.listen(BACKLOG)
     except OSError:
         sock.close()

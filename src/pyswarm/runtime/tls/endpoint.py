@@ -111,6 +111,8 @@ class TlsEndpoint:
     def __init__(
         self, listener: socket.socket, addr: str, credentials: Credentials, receive: Receive
     ) -> None:
+        self.host: str = listener.getsockname()[0]
+        """The host address at which the node was told to listen."""
         self.refused: Counter[str] = Counter()  # counts of refusals, by reason
         self.is_revoked: Callable[[str], bool] = lambda node_id: False
         """Returns whether a node's certificate is revoked; the registrar sets it."""
@@ -153,11 +155,6 @@ class TlsEndpoint:
     def port(self) -> int:
         """The port at which the node listens."""
         return int(self._listener.getsockname()[1])
-
-    @property
-    def host(self) -> str:
-        """The host address at which the node listens."""
-        return str(self._listener.getsockname()[0])
 
     def use(self, credentials: Credentials) -> None:
         """Use these credentials and roots from the next connection on.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Callable
+from contextlib import ExitStack
 
 import attrs
 
@@ -69,15 +70,13 @@ class TlsNetwork:
 
 def open_listener(address: addresses.HostPort) -> socket.socket:
     """Return a socket that listens at the address."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    listener = fork.close_on_fork(socket.socket(family, socket.SOCK_STREAM))
     try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind((address.host, address.port))
-        listener.listen(BACKLOG)
-        listener.setblocking(False)
+        with ExitStack() as on_failure:
+            listener = on_failure.enter_context(fork.close_on_fork(addresses.bind_tcp(address)))
+            listener.listen(BACKLOG)
+            listener.setblocking(False)
+            on_failure.pop_all()
     except OSError as error:
-        listener.close()
         if error.errno == errno.EADDRINUSE:
             raise AlreadyExists(f"listen tcp {address}: bind: address already in use") from None
         hint = ""
@@ -111,6 +110,7 @@ class NodeNetwork:
         """Return the node's endpoint. ``credentials`` must be set before."""
         assert self.credentials is not None, "a node needs a certificate first"
         self.endpoint = TlsEndpoint(self._listener, self.advertised, self.credentials, receive)
+        self.endpoint.host = self.listen.host
         self.endpoint.external_ca = self.external_ca
         self.endpoint.on_formation = self.on_formation
         return self.endpoint
