@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import random
-import socket
 import ssl
 from collections.abc import Sequence
 
@@ -33,17 +32,17 @@ from pyswarm.ioutil.addresses import (
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.errorgroups import cause_of, run_alongside
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.resolver import PATIENCE_S, PENDING, STAGGER_S, Resolver
 from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model.strings import trimmed
 
-RESOLVE_S = 5.0  # the resolver's own timeout for one attempt
 CONNECT_S = 5.0  # the timeout for connecting and authenticating; replicas use the same timeout
-STAGGER_S = 0.25  # how long one attempt runs before the next address is tried too (RFC 8305)
 RETRY_FIRST_S, RETRY_MAX_S = 0.05, 1.0  # the pauses between two rounds through all addresses
 
 FIRST_CONNECTION_S = 5.0
-"""How long the first connection is retried, since DNS may lag behind a deployment."""
+"""How long the first connection is retried, since DNS may lag behind a deployment. The time
+until the first lookup ends is not counted."""
 
 FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a request
 SEARCH_AFTER_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
@@ -93,6 +92,7 @@ class Failover:
         self._keys = derive_keys(secret)
         self._context = unverified_context()
         self._context.set_alpn_protocols([CONTROL_PROTOCOL])
+        self._resolver = Resolver()
         self._last: Description | None = None
         self._successor: _Replica | None = None
         self._reasons: dict[str, str] = {}  # why each address failed in the last round
@@ -115,7 +115,9 @@ class Failover:
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 elif not connection.established.is_set():
                     self._check_secret()
-                    if trio.current_time() >= deadline:
+                    if PENDING in self._reasons.values():
+                        deadline = trio.current_time() + FIRST_CONNECTION_S
+                    elif trio.current_time() >= deadline:
                         raise self._unreachable()
                 elif trio.current_time() >= deadline:
                     connection.fail_calls(self._unreachable())
@@ -212,20 +214,13 @@ class Failover:
     async def _addresses(self) -> list[HostPort]:
         """Return the URL's current addresses in random order, then the other known managers."""
         listed = [entry for entry in self._entries if is_ip(entry.host)]
-
-        async def resolve(entry: HostPort) -> None:
-            try:
-                with trio.fail_after(RESOLVE_S):
-                    infos = await trio.socket.getaddrinfo(entry.host, None, type=socket.SOCK_STREAM)
-            except (OSError, trio.TooSlowError):
-                self._reasons[str(entry)] = "the name does not resolve"
-            else:
-                listed.extend(HostPort(str(info[4][0]), entry.port) for info in infos)
-
-        async with trio.open_nursery() as nursery:
-            for entry in self._entries:
-                if not is_ip(entry.host):
-                    nursery.start_soon(resolve, entry)
+        named = [entry for entry in self._entries if not is_ip(entry.host)]
+        answers = await self._resolver.answers((entry.host for entry in named), PATIENCE_S)
+        for entry in named:
+            answer = answers[entry.host]
+            listed.extend(HostPort(host, entry.port) for host in answer.hosts)
+            if answer.failure:
+                self._reasons[str(entry)] = answer.failure
         self._random.shuffle(listed)
         known = () if self._last is None else self._last.managers
         return list(dict.fromkeys([*listed, *map(split, known)]))

@@ -26,6 +26,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.resolver import Resolver, connect_any
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_wildcard
 
@@ -198,6 +199,7 @@ class TcpTransport:
             if is_wildcard(advertise):
                 raise InvalidArgument(f"{advertise} names no host that others could reach")
         self._address = advertise or address
+        self._resolver = Resolver()
         self._server_tls = server_tls
         self._client_tls = client_tls
         self._server_hostname = server_hostname
@@ -325,8 +327,9 @@ class TcpTransport:
         name = self._server_hostname or host
         while link.frames:
             try:
+                hosts = await self._resolver.hosts(host)
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                    stream = await trio.open_tcp_stream(host, port)
+                    stream = await connect_any(hosts, port)
                     channel = Channel(stream, self._client_tls, server_hostname=name)
                     await channel.handshake()
             except (OSError, trio.TooSlowError):

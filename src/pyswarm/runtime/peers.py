@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable, Sequence
 
 import attrs
@@ -18,11 +17,11 @@ from pyswarm.ioutil.addresses import (
     source_host,
     split,
 )
+from pyswarm.ioutil.resolver import PATIENCE_S, Resolver
 from pyswarm.ioutil.shared_secret import derive_keys
-from pyswarm.node.formation import NoAnswer, PeerState
+from pyswarm.node.formation import NoAnswer, PeerState, states_of
 from pyswarm.runtime.tls.forming import ask_peer
 
-RESOLVE_S = 5.0  # the timeout for resolving one name, equal to one attempt of the resolver
 STRAGGLER_WAIT_S = 1.0
 """How long a survey waits for the other peers once a manager has answered. DNS may still list
 replicas that are gone, and connections to such replicas only fail by timing out."""
@@ -38,6 +37,7 @@ class PeerList:
     managers: int
     listen: HostPort
     keys: tuple[bytes, ...] = attrs.field(repr=False)
+    resolver: Resolver = attrs.field(factory=Resolver, repr=False, eq=False)
 
     @classmethod
     def parse(
@@ -73,36 +73,51 @@ class PeerList:
         """Whether a single DNS name resolves to all replicas."""
         return len(self.entries) == 1 and not is_ip(self.entries[0].host)
 
-    async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
-        """Return the peers' current addresses, and the names that could not be resolved."""
-        addrs: list[str] = []
+    async def resolve(self, wait_s: float = PATIENCE_S) -> tuple[list[str], dict[str, NoAnswer]]:
+        """Return the peers' addresses, and the names that could not be resolved.
+
+        A name whose lookup fails, or takes longer than ``wait_s``, keeps its last addresses.
+        """
+        addrs = [str(entry) for entry in self.entries if is_ip(entry.host)]
+        named = [entry for entry in self.entries if not is_ip(entry.host)]
+        answers = await self.resolver.answers((entry.host for entry in named), wait_s)
         resolved: list[HostPort] = []
-        family = socket.AF_INET6 if ":" in self.listen.host else socket.AF_INET
         unresolved: dict[str, NoAnswer] = {}
-
-        async def resolve(entry: HostPort) -> None:
-            try:
-                with trio.fail_after(RESOLVE_S):
-                    address_infos = await trio.socket.getaddrinfo(
-                        entry.host, entry.port, family, socket.SOCK_STREAM
-                    )
-            except (OSError, trio.TooSlowError):
-                unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
-            else:
-                resolved.extend(HostPort(str(addr[4][0]), entry.port) for addr in address_infos)
-
-        async with trio.open_nursery() as nursery:
-            for entry in self.entries:
-                if is_ip(entry.host):
-                    addrs.append(str(entry))
-                else:
-                    nursery.start_soon(resolve, entry)
+        for entry in named:
+            answer = answers[entry.host]
+            usable = self._one_per_replica([HostPort(host, entry.port) for host in answer.hosts])
+            resolved.extend(usable)
+            if answer.failure or not usable:
+                reason = answer.failure or self._missing_version()
+                unresolved[str(entry)] = NoAnswer("unreachable", reason)
         # Debian maps a host's own name to 127.0.1.1, but its peers know it by another address.
         own_host = self.own_host([*addrs, *map(str, resolved)])
         for address in resolved:
             host = own_host if own_host is not None and is_loopback(address) else address.host
             addrs.append(str(HostPort(host, address.port)))
         return addrs, unresolved
+
+    def _one_per_replica(self, found: Sequence[HostPort]) -> Sequence[HostPort]:
+        """Choose among the addresses of a name, which lists a dual-stack replica twice.
+
+        The IP version of ``listen`` is preferred. A replica that listens on all addresses takes the
+        other version if it has no route for the first, or if the first lists too few replicas.
+        """
+        same = [addr for addr in found if (":" in addr.host) == (":" in self.listen.host)]
+        other = [addr for addr in found if addr not in same]
+        if not self.listen.is_any:
+            return same
+        routed = [addrs for addrs in (same, other) if any(map(source_host, addrs))]
+        if len(routed) < 2:
+            return routed[0] if routed else same or other
+        needed = self.managers if self.is_single_dns_name else 1
+        if len(same) >= needed or len(same) == len(other):
+            return same
+        return other if len(other) >= needed else found
+
+    def _missing_version(self) -> str:
+        ours, theirs = ("IPv6", "IPv4") if ":" in self.listen.host else ("IPv4", "IPv6")
+        return f"the name has only {theirs} addresses, but listen_addr is an {ours} address"
 
     def own_host(self, addrs: Iterable[str]) -> str | None:
         """Return the IP address at which the replicas at ``addrs`` would reach this replica, or
@@ -126,26 +141,38 @@ class PeerList:
         names = (entry.host for entry in self.entries if entry.port == self.listen.port)
         return any(not is_ip(host) and f"{host}.".startswith(f"{name.lower()}.") for host in names)
 
-    async def survey(
-        self, addrs: Iterable[str], node_id: str = ""
-    ) -> dict[str, PeerState | NoAnswer]:
-        """Ask the replicas at ``addrs`` for their states. ``node_id`` is the id of the asking
-        replica."""
+    async def survey(self, addrs: Iterable[str], own: PeerState) -> dict[str, PeerState | NoAnswer]:
+        """Ask the replicas at ``addrs`` for their states. ``own`` is the asking replica's state.
+
+        Behind a NAT, a replica may be unable to reach the address that it advertises, so it answers
+        for that address itself. It still asks there, in case another replica has the address.
+        """
         answers: dict[str, PeerState | NoAnswer] = dict.fromkeys(
             sorted(addrs), NoAnswer("unreachable", "timed out")
         )
         limiter = trio.CapacityLimiter(SURVEY_CONCURRENCY)
+        is_behind_nat = own.addr in answers and not self.is_own(own.addr)
+        awaited = set(answers) - ({own.addr} if is_behind_nat else set())
+
+        def end_soon() -> None:
+            scope = nursery.cancel_scope
+            scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_WAIT_S)
 
         async def ask(addr: str) -> None:
             async with limiter:
-                answer = answers[addr] = await ask_peer(addr, self.keys, node_id=node_id)
-            if isinstance(answer, PeerState) and answer.token and answer.node_id != node_id:
-                scope = nursery.cancel_scope
-                scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_WAIT_S)
+                answer = answers[addr] = await ask_peer(addr, self.keys, node_id=own.node_id)
+            awaited.discard(addr)
+            is_manager = isinstance(answer, PeerState) and answer.token and answer.run != own.run
+            if is_manager or not awaited:
+                end_soon()
 
         async with trio.open_nursery() as nursery:
             for addr in answers:
                 nursery.start_soon(ask, addr)
+        if is_behind_nat and all(peer.run != own.run for peer in states_of(answers).values()):
+            answer = answers[own.addr]
+            if isinstance(answer, NoAnswer) and answer.cause == "unreachable":
+                answers[own.addr] = own
         return answers
 
 

@@ -26,6 +26,7 @@ from pyswarm.docker.client.ssh import dial_ssh, ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_socket_path
+from pyswarm.ioutil.resolver import connect_any, resolve
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
 DOCKER = "docker"  # this address selects the engine that the docker CLI would use
@@ -122,7 +123,7 @@ class EngineAddress:
         assert parts.hostname is not None
         context = self._tls()
         port = parts.port or (PLAIN_PORT if context is None else TLS_PORT)
-        plain = await trio.open_tcp_stream(parts.hostname, port)
+        plain = await connect_any(await resolve(parts.hostname), port)
         if context is None:
             return plain
         stream = trio.SSLStream(

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import ssl
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
@@ -18,6 +17,7 @@ import trio
 from pyswarm.docker.registry.proxies import authorization, port_of, proxy_for
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.ioutil.errorgroups import cause_of
+from pyswarm.ioutil.resolver import LookupFailed, connect_any, resolve
 
 BODY_BYTES_MAX = 4 * 1024 * 1024  # what registries limit manifests to
 REDIRECTS_MAX = 5
@@ -113,7 +113,7 @@ async def _connect(
     """Open a connection, which ``stack`` closes."""
     assert parts.hostname is not None
     try:
-        plain = await trio.open_tcp_stream(parts.hostname, port_of(parts))
+        plain = await connect_any(await resolve(parts.hostname), port_of(parts))
     except (OSError, ValueError) as error:
         raise Unavailable(_connect_error_message(error, parts)) from error
     await stack.enter_async_context(plain)
@@ -152,8 +152,8 @@ def _unavailable(method: str, url: str, reason: str) -> Unavailable:
 
 def _connect_error_message(error: BaseException, parts: SplitResult) -> str:
     cause = cause_of(error)
-    if isinstance(cause, socket.gaierror):
-        return f"dial tcp: lookup {parts.hostname}: no such host"
+    if isinstance(cause, LookupFailed):
+        return f"dial tcp: lookup {parts.hostname}: {cause}"
     if isinstance(cause, OSError) and cause.errno:
         reason = os.strerror(cause.errno).lower()
         return f"dial tcp {parts.hostname}:{port_of(parts)}: connect: {reason}"

@@ -9,9 +9,7 @@ receive copies of the mount as descriptors.
 from __future__ import annotations
 
 import errno
-import ipaddress
 import os
-import socket
 from collections.abc import Mapping, Sequence
 
 import attrs
@@ -29,6 +27,7 @@ from pyswarm.executors.volume_options import (
     parse_options,
     value_of,
 )
+from pyswarm.ioutil.resolver import LookupFailed, look_up
 from pyswarm.ioutil.thread import DedicatedThread
 
 NETWORK_FILE_SYSTEMS = ("nfs", "cifs")
@@ -193,16 +192,10 @@ def resolve_server(kind: str, device: str, mount_options: str) -> tuple[str, str
 def address_of(name: str) -> str:
     """Return an address of a host; an IPv4 address, if it has one."""
     try:
-        return str(ipaddress.ip_address(name))
-    except ValueError:
-        pass
-    try:
-        infos = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        message = f"lookup {name}: no such host"
+        return look_up(name)[0]
+    except LookupFailed as error:
+        message = f"lookup {name}: {error}"
         raise TaskFailed(f"error resolving passed in network volume address: {message}") from None
-    infos.sort(key=lambda info: info[0] != socket.AF_INET)
-    return str(infos[0][4][0])
 
 
 def _reason(error: OSError) -> str:

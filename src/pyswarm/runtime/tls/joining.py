@@ -23,6 +23,7 @@ from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
+from pyswarm.ioutil.resolver import connect_any, resolve
 from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
@@ -86,8 +87,9 @@ async def connect_to_manager(
             raise PeerRefused("it sends too much before it has a certificate") from None
 
     try:
+        hosts = await resolve(address.host)
         with trio.fail_after(CONNECT_S):
-            tcp = await trio.open_tcp_stream(address.host, address.port)
+            tcp = await connect_any(hosts, address.port)
             connection = PeerConnection(Channel(tcp, context), dialed=True)
             try:
                 await connection.handshake(Hello(), now=time.time())

@@ -34,6 +34,7 @@ from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import SafeObserver, log_event
+from pyswarm.ioutil.resolver import PATIENCE_S
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
@@ -42,6 +43,7 @@ from pyswarm.node.formation import (
     Formation,
     FoundSwarm,
     Join,
+    NoAnswer,
     PeerState,
     Survey,
     Wait,
@@ -75,6 +77,7 @@ RUNNING_PAUSE_MAX_S = 5.0  # the same after startup, when surveys may continue f
 POLL_S = 0.02
 REPORT_AFTER_S = 2.0  # no warning before this, since replicas may just be starting together
 REPORT_EVERY_S = 30.0
+RESTART_LOOKUP_S = 12.0  # a restart outwaits two dead name servers, and then goes on without DNS
 VOTE_S = 10.0
 """How long a replica waits to fill a vacant voter position before the ``async with`` block is
 entered. A deployment platform takes that as the signal that it may stop the next replica."""
@@ -210,10 +213,11 @@ class ReplicaStartup:
 
         Refuses to start beside another swarm, or from a copy of a running node's directory.
         """
-        addrs, unresolved = await self._peers.resolve()
+        wait_s = min(RESTART_LOOKUP_S, (self._deadline - trio.current_time()) / 2)
+        addrs, unresolved = await self._peers.resolve(max(wait_s, 0))
         own_state = self._new_peer_state(self._configured_addr(), record.identity)
         survey = {
-            **await self._peers.survey([*addrs, record.addr], own_state.node_id),
+            **await self._peers.survey([*addrs, record.addr], own_state),
             **unresolved,
         }
         if (foreign := check_member(own_state, survey)) is not None:
@@ -256,9 +260,12 @@ class ReplicaStartup:
         pause = PAUSE_FIRST_S
         async with self._serve_surveys(lambda _: formation.own):
             while True:
-                addrs, unresolved = await self._peers.resolve()
+                addrs, unresolved = await self._current_peers()
                 formation.list_peers(addrs, trio.current_time())
-                survey = {**await self._peers.survey(formation.own.peers), **unresolved}
+                survey = {
+                    **await self._peers.survey(formation.own.peers, formation.own),
+                    **unresolved,
+                }
                 decision = formation.step(survey, is_first=await self._is_first(survey, formation))
                 if not isinstance(decision, Wait):
                     self._first_survey = survey
@@ -270,6 +277,19 @@ class ReplicaStartup:
                 self._note_waiting(decision.reason)
                 await trio.sleep(pause)
                 pause = min(pause * 1.5, PAUSE_MAX_S)
+
+    async def _current_peers(self) -> tuple[list[str], dict[str, NoAnswer]]:
+        """Resolve the peers however long it takes, since a swarm must not be founded on old
+        answers."""
+
+        async def report_delay() -> None:
+            await trio.sleep(PATIENCE_S)
+            _, unresolved = await self._peers.resolve(0)
+            if (error := unanswered_peers_error(unresolved)) is not None:
+                self._note_waiting(error)
+
+        async with run_alongside(report_delay):
+            return await self._peers.resolve(math.inf)
 
     async def _is_first(self, survey: Survey, formation: Formation) -> bool | None:
         """Return whether this replica is the first entry of a list whose peers start one by one,
@@ -332,7 +352,7 @@ class ReplicaStartup:
         addrs, unresolved = await self._peers.resolve()
         machine = member.node.machine
         managers = [manager.addr for manager in machine.managers]
-        all_answers = await self._peers.survey([*addrs, *managers], member.node_id)
+        all_answers = await self._peers.survey([*addrs, *managers], self._own_state)
         if lacks_leader(machine):
             member.node.driver.post(peers_found(self._own_state, all_answers))
         peers = {addr: all_answers[addr] for addr in addrs}
