@@ -166,7 +166,9 @@ def simulate(seed: int) -> dict[str, Any]:
     from pyswarm.sim import campaign
 
     before = time.process_time()
-    summary = campaign.run(seeds=1, first=seed, managers=MANAGERS, workers=WORKERS)
+    summary = campaign.run(
+        seeds=1, first=seed, managers=MANAGERS, workers=WORKERS, workload="mixed"
+    )
     return {**summary, "cpu_s": time.process_time() - before}
 
 

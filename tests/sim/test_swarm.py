@@ -25,10 +25,10 @@ SHORT = Plan(managers=3, workers=2, seconds=5.0, workload="any")
 
 @pytest.mark.long
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-def test_default_workload_has_no_violations(first: int) -> None:
-    summary = run(seeds=CHUNK, first=first, managers=3, workers=5, seconds=60.0)
+def test_mixed_workload_has_no_violations(first: int) -> None:
+    summary = run(seeds=CHUNK, first=first, managers=3, workers=5, seconds=60.0, workload="mixed")
     assert not summary["violations"], "\n".join(
-        f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1"
+        f"{one['message']}: pyswarm simulate --first {one['seed']} --seeds 1 --workload mixed"
         for one in summary["violations"]
     )
     assert summary["seeds"] == CHUNK

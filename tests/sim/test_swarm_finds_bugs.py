@@ -31,7 +31,7 @@ def test_failing_history_is_shrunk() -> None:
     """And its plan repeats it: to lose an address, two requests are enough."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)
-        shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0), 4)
+        shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0, workload="mixed"), 4)
         small = shrinking.run()
         history = small.play(4)
     assert invariants(history.violations) == {"leases"}

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 SECONDS_DEFAULT = 60.0  # the virtual length of a history, enough for elections and updates
 MANAGERS_DEFAULT = 3  # the smallest swarm that survives the loss of a manager
 WORKERS_DEFAULT = 5
+WORKLOAD_DEFAULT = "combined"
 HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of work
 
 
@@ -47,13 +48,15 @@ HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of wo
     "--workload",
     type=click.Choice(
         [
-            *("mixed", "life", "members", "certificates", "rotations"),
+            *("combined", "mixed", "life", "members", "certificates", "rotations"),
             *("stacks", "timers", "placement", "capacity", "policies", "contention"),
             *("large", "objects", "locks", "replicas", "any"),
         ]
     ),
-    default="mixed",
-    help="The requests that clients send: a mix of everything, service life cycles, nodes that "
+    default=WORKLOAD_DEFAULT,
+    help="What happens in the swarm. By default, replicas form it and use all features at once, "
+    "with old disks, wrong clocks and forced recoveries; --workers then limits the spares. The "
+    "others have one subject each: a mix of requests, service life cycles, nodes that "
     "join and leave, certificate expiry (over 400 days) with root rotation, root rotation "
     "alone, stack deployments, specs of megabytes, updates that wait for approval, services "
     "with affinities, services that do not fit, or transactions on custom objects. "
@@ -182,7 +185,7 @@ def replay_command(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
     words: tuple[Any, ...] = (
         *("pyswarm", "simulate", "--first", seed, "--seeds", 1),
         *("--managers", plan.managers, "--workers", plan.workers, "--seconds", plan.seconds),
-        *(("--workload", plan.workload) if not files and plan.workload != "mixed" else ()),
+        *(("--workload", plan.workload) if not files and plan.workload != WORKLOAD_DEFAULT else ()),
         *(part for file in files for part in ("--stack", file)),
         *(("--only", ",".join(plan.only)) if plan.only is not None else ()),
     )

@@ -37,7 +37,7 @@ class LockHistory:
             yield from self._check_grant(lock)
         held += self._held()  # a write may precede the release or follow the grant within a turn
         for kind, old, new, _ in commit.changes:
-            labels = new.spec.labels if kind == "config" and old is None else {}
+            labels = new.spec.labels if kind == "resource" and old is None else {}
             if LOCK_LABEL in labels and (labels[LOCK_LABEL], int(labels[TOKEN_LABEL])) not in held:
                 yield Violation("fenced writes", f"a former holder created {new.spec.name}")
 

@@ -15,6 +15,7 @@ from pyswarm.sim.faults import Faults
 from pyswarm.sim.simulation import History, Simulation, infrequent_gc
 from pyswarm.sim.workloads import Production
 
+COMBINED = "combined"  # the default workload
 ANY = "any"  # the workload of histories whose seed chooses everything
 KINDS = ("mixed", "life", "members", "rotations", "stacks", "timers", "placement", "capacity")
 # How much more frequent faults and requests are with ``ANY``, whose histories are short.
@@ -28,7 +29,7 @@ class Plan:
     managers: int = 3
     workers: int = 5
     seconds: float = 60.0
-    workload: str | Production = "mixed"
+    workload: str | Production = COMBINED
     only: tuple[str, ...] | None = None
     """The names of the random decisions that are taken (:mod:`~pyswarm.sim.faults`). None means all
     decisions."""
@@ -68,7 +69,7 @@ def run(
     managers: int = 3,
     workers: int = 5,
     seconds: float = 60.0,
-    workload: str | Production = "mixed",
+    workload: str | Production = COMBINED,
     only: tuple[str, ...] | None = None,
     on_history: Callable[[History], None] | None = None,
     play: Callable[[Plan, range], Iterable[History]] | None = None,

@@ -120,10 +120,13 @@ class Certificates:
         self.untrusted_peers: dict[tuple[str, str], float] = {}
         """For each (host, sender), the time at which the sender presented a valid certificate that
         did not chain to any root that the host trusts. A rotation must never cause this."""
+        self.uses_host_clocks = True
+        """If False, dates are set and checked by the true time, whatever the hosts' clocks show."""
         self._world = world
         self._known: SigningParameters = root, NODE_EXPIRY_S, (0.0, 0)
         self._rng = world.rng.child("certificates")
         self._holders: dict[str, HostCredentials] = {}
+        self._polled: list[SimulatedHost] = []
         world.believes = self.believes
         world.identified = self.identified
         world.certified = self.certified
@@ -142,13 +145,16 @@ class Certificates:
 
     def entered(self, host: SimulatedHost, role: Role) -> None:
         """Issue the first certificate of a new member."""
-        is_polling = host.name in self._holders
+        if host.is_stray:  # nodes refuse the messages of another swarm, whatever its root
+            self._holders.pop(host.name, None)
+            return
         certificate = self._issue(host, role, self._current_signing())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
         self._holders[host.name] = HostCredentials(certificate, trust, renewal, host.life + 1)
-        if not is_polling:
+        if host not in self._polled:
+            self._polled.append(host)
             self._poll(host)
 
     def _current_signing(self) -> SigningParameters:
@@ -176,7 +182,7 @@ class Certificates:
     def identified(self, host: SimulatedHost) -> Identity | None:
         """Return a host's identity as its peers see it: with the role in its certificate."""
         holder = self._holders.get(host.name)
-        if holder is None or host.identity is None:
+        if holder is None or host.identity is None or host.identity.role is holder.certificate.role:
             return host.identity
         return attrs.evolve(host.identity, role=holder.certificate.role)
 
@@ -190,12 +196,14 @@ class Certificates:
     # -- each host's renewer
 
     def _now(self, host: SimulatedHost) -> float:
-        return EPOCH_S + self._world.now + host.clock_skew_s
+        return self._world.wall(host) if self.uses_host_clocks else EPOCH_S + self._world.now
 
     def _poll(self, host: SimulatedHost) -> None:
+        if host.name not in self._world.hosts:
+            return
         self._world.at(POLL_S * self._world.pace, lambda: self._poll(host))
-        machine, holder = host.machine, self._holders[host.name]
-        if machine is None:
+        machine, holder = host.machine, self._holders.get(host.name)
+        if machine is None or holder is None:
             return
         if holder.life != host.life:
             self._reschedule(host, holder)
@@ -294,7 +302,7 @@ class Certificates:
             machine = signer.machine
             if machine is None or not (host is signer or self._trust_each_other(host, signer)):
                 return
-            if machine.manager is None:
+            if machine.manager is None or signer.is_stray:
                 reply(None)
             else:
                 world.barrier(signer, caught_up)

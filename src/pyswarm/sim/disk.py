@@ -64,6 +64,17 @@ class SimulatedDisk(LogDisk):
         self._unsaved.clear()
         self._unsaved_tasks.clear()
 
+    def copy(self) -> SimulatedDisk:
+        """Return a copy of the durable contents, like a snapshot of a volume."""
+        copy = SimulatedDisk(self.faults, self._rng)
+        copy.restore(self)
+        return copy
+
+    def restore(self, copy: SimulatedDisk) -> None:
+        """Replace the contents with those of a copy. No node may be running on this disk."""
+        self.stored = copy.stored.copy()
+        self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
+
     def wipe(self) -> None:
         """Delete everything that the node has stored."""
         self.drop_log()

@@ -17,6 +17,8 @@ from pyswarm.sim.disk import DiskFaults
 from pyswarm.sim.executor import ExecutorFaults
 from pyswarm.sim.network import NetworkFaults
 
+WRONG_YEAR_MAX_S = 20 * 365 * 86_400.0
+
 
 @attrs.frozen(kw_only=True)
 class Faults:
@@ -47,6 +49,10 @@ class Faults:
     """The mean time between two events in which a running task is killed from outside."""
     clock_skew_max_s: float = 2.0
     """The maximum offset of a host's wall clock, in either direction."""
+    clock_jump_every_s: float = 0.0
+    """The mean time between two events in which a wall clock is set to another offset."""
+    wrong_year: float = 0.0
+    """Share of the wall clocks that are off by years, when their host is added or they are set."""
     old: float = 0.0
     """Share of the hosts that begin with an older version of pyswarm."""
     upgrade_every_s: float = 5.0
@@ -84,6 +90,12 @@ class Faults:
             old=rng.choice((0.0, 0.0, 0.5, 1.0)),
         )
 
+    def clock_offset(self, rng: Rng) -> float:
+        """Draw the offset of a wall clock."""
+        is_wrong_year = self.wrong_year and rng.chance(self.wrong_year)
+        most = WRONG_YEAR_MAX_S if is_wrong_year else self.clock_skew_max_s
+        return rng.uniform(-most, most)
+
     def hurried(self, times: float) -> Faults:
         """Return these faults with events ``times`` times as frequent, and outages shorter by the
         same factor."""
@@ -117,6 +129,7 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
     "ends": ("executor", "mean_lifetime_s", 0.0),
     "short-logs": ("", "log_entries", 0),
     "skews": ("", "clock_skew_max_s", 0.0),
+    "wrong-years": ("", "wrong_year", 0.0),
     "old-versions": ("", "old", 0.0),
 }
 """Continuous faults: name → (part, field, the value that turns them off)."""

@@ -36,6 +36,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
+from pyswarm.sim.workloads.combined import CombinedWorkload
 from pyswarm.sim.workloads.contention import ContentionWorkload
 from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
@@ -85,6 +86,7 @@ leaves behind, so the collector runs less than once per history. That many objec
 MB."""
 
 WORKLOADS: dict[str, type[Workload]] = {
+    "combined": CombinedWorkload,
     "mixed": Workload,
     "life": LifecycleWorkload,
     "members": MemberWorkload,
@@ -177,10 +179,13 @@ class Simulation:
         self._checkers = checkers_by_effect(self.world.host_at)
         self._trace = trace
         self._texts: dict[int, tuple[object, str]] = {}
+        self._commits: dict[int, Commit] = {}
         self._digest = hashlib.sha256()
         self._are_faults_off = True
         self.world.observers.append(self._observe)
+        self.world.recovered, self.world.noted = self._rewind, self._note_fault
         self.workload.faults = self.faults
+        self.workload.size = managers, workers
         if not self.workload.starts_hosts:
             self._add_hosts(managers + workers)
         self._managers = managers
@@ -190,11 +195,10 @@ class Simulation:
     def _add_hosts(self, number: int) -> None:
         """Add the first hosts. The very first host gets the oldest version, so that all other hosts
         can join its swarm."""
-        skew = self.faults.clock_skew_max_s
         old_format = self._rng.child("old-format").choice(range(1, FORMAT))
         for place in range(1, number + 1):
             host = self.world.add_host(f"node-{place}")
-            host.clock_skew_s = self._rng.uniform(-skew, skew)
+            host.clock_skew_s = self.faults.clock_offset(self._rng)
             host.format = old_format if self._rng.chance(self.faults.old) else FORMAT
         hosts = self.world.hosts.values()
         next(iter(hosts)).format = min(host.format for host in hosts)
@@ -254,6 +258,7 @@ class Simulation:
         self._repeat_fault(faults.partition_every_s, "partition", self._partition)
         self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
         self._repeat_fault(faults.disk_full_every_s, "full-disk", self._fill_disks)
+        self._repeat_fault(faults.clock_jump_every_s, "clock-jump", self._set_clock)
         if faults.old:
             self._repeat_fault(faults.upgrade_every_s, "upgrade", self._upgrade_one)
         self._check_store()
@@ -280,7 +285,7 @@ class Simulation:
                 self._upgrade(host)
             host.format = FORMAT
             if not host.is_up and host.disk.record is not None:
-                world.start(host)
+                self.workload.restart(host)
 
     def converge(self) -> None:
         """Check that everything converges to what the users asked for, and stays so."""
@@ -473,7 +478,7 @@ class Simulation:
         def start() -> None:
             if not host.is_up and host.disk.record is not None:  # it may have left meanwhile
                 self._trace_event(f"start {host.name}")
-                self.world.start(host)
+                self.workload.restart(host)
 
         longest = self.faults.down_max_s * self.world.pace
         self.world.at(longest * self._rng.random(), start)
@@ -541,6 +546,16 @@ class Simulation:
         host.disk.is_full = True
         self.world.at(self.faults.disk_full_max_s * self._rng.random(), make_room)
 
+    def _set_clock(self) -> None:
+        if hosts := list(self.world.hosts.values()):
+            host = self._rng.choice(hosts)
+            host.clock_skew_s = self.faults.clock_offset(self._rng)
+            self._note_fault("clock jumps", f"{host.name} to {host.clock_skew_s:+.0f} s")
+
+    def _note_fault(self, kind: str, details: str) -> None:
+        self._count(kind)
+        self._trace_event(f"{kind}: {details}")
+
     def _count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
@@ -563,6 +578,16 @@ class Simulation:
         for violation in self.workload.wrong():
             self._violated(violation)
 
+    def _rewind(self, host: SimulatedHost, version: int) -> None:
+        """Make the checks forget the commits after ``version``, which a forced recovery on ``host``
+        may have lost."""
+        self._commits = {at: commit for at, commit in self._commits.items() if at <= version}
+        self._checkers, self._texts = checkers_by_effect(self.world.host_at), {}
+        for commit in self._commits.values():
+            for checker in self._checkers[Published]:
+                list(checker.observe(self.world.now, host, Published(commit)))
+        self.workload.rewind(version, list(self._commits.values()))
+
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         kind: type = type(effect)
         if type(effect) is SendTo:  # the most common effect
@@ -573,6 +598,7 @@ class Simulation:
             if effect.restored:
                 self._count("snapshots received")
             if effect.commit is not None:
+                self._commits.setdefault(effect.commit.version, effect.commit)
                 self._trace_event(f"{host.name} commit {self._text_of(effect.commit)}")
         elif type(effect) is Observed:
             self._trace_event(f"{host.name} {effect.event} {effect.fields.get('term', '')}")

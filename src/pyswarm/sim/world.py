@@ -61,8 +61,10 @@ from pyswarm.node import (
     WrapKeys,
 )
 from pyswarm.node.config import TICK_S
+from pyswarm.node.membership import member_context
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.record import RECORD, NodeRecord
+from pyswarm.raft import force_new_cluster, new_epoch
 from pyswarm.sim.disk import DiskFaults, SimulatedDisk, WriteOutcome
 from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm.sim.faults import Decisions
@@ -103,6 +105,8 @@ class SimulatedHost:
     """A counter that grows with every crash and start, so that no event reaches a later run of the
     node."""
     wake_at: float | None = None
+    is_stray: bool = False
+    """Whether the node here belongs to a second swarm, which was founded by mistake."""
     recordings: list[Recording] = attrs.field(factory=list)
     """One recording for each run of the node, if the world records."""
 
@@ -144,6 +148,12 @@ class World:
         """The certificate that a host reports."""
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
+        self.halted: Callable[[SimulatedHost, Halted], None] = lambda host, effect: None
+        """Called after a node has halted by itself, or because it was asked to stop."""
+        self.recovered: Callable[[SimulatedHost, int], None] = lambda host, version: None
+        """Called after a forced recovery, with its host and the last version that must survive."""
+        self.noted: Callable[[str, str], None] = lambda kind, details: None
+        """Called with the kind and the details of each fault that a workload causes."""
         self.checks_node_ids = False
         """Whether a message for one node is refused by another node that has taken over its
         address, as in TLS."""
@@ -162,6 +172,7 @@ class World:
         self.executor_faults: ExecutorFaults = executor or ExecutorFaults()
         self.steps: int = 0
         self.observers: list[Observer] = []
+        """Called with each effect, except for the effects of :meth:`outsiders <is_outsider>`."""
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._tie_breaker = count()
@@ -170,6 +181,7 @@ class World:
         self._tokens = count(1)
         self._joins: dict[str, tuple[Role, Done]] = {}
         self._swarm: Swarm | None = None
+        self._former_epochs: list[int] = []
 
     @property
     def pace(self) -> float:
@@ -240,7 +252,7 @@ class World:
         is_forming: bool = False,
     ) -> None:
         """Start the first node of a new swarm on ``host``; ``root`` has no tokens yet."""
-        rng = self.rng.child("founding")
+        rng = self.rng.child(f"founding {host.name}" if host.is_stray else "founding")
         node_id, swarm_id = new_id(rng), new_id(rng)
         root = attrs.evolve(
             root or RootCAState(),
@@ -254,14 +266,43 @@ class World:
                 spec.raft, snapshot_interval=self.log_entries, log_entries_for_slow_followers=kept
             )
             spec = attrs.evolve(spec, raft=raft)
-        self._swarm = Swarm(
+        swarm = Swarm(
             id=swarm_id, root_ca=root, spec=spec, format=host.format, is_forming=is_forming
         )
+        if not host.is_stray:
+            self._swarm = swarm
         identity = Identity(node_id, Role.MANAGER, swarm_id)
         record = NodeRecord(identity, host.addr, member_id=1)
         host.disk.save(RECORD, record.to_bytes())
         self.entered(host, Role.MANAGER)
-        self._start(host, record, bootstrap=self._swarm)
+        self._start(host, record, bootstrap=swarm)
+
+    def force_new_cluster(self, host: SimulatedHost) -> None:
+        """Restart a running manager as the only member of its swarm, as an operator does after the
+        loss of the quorum."""
+        assert host.machine is not None and host.machine.manager is not None
+        manager, disk = host.machine.manager, host.disk
+        # Otherwise the manager may have applied entries that its own disk does not have.
+        is_written = not (disk.pending or manager.disk_error)
+        self.crash(host)
+        record, log = disk.record, disk.stored
+        assert record is not None
+        kept = min(manager.store.version, disk.last_index) if is_written else 0
+        rng = self.rng.child(f"recovery {len(self._former_epochs)}")
+        self._former_epochs.append(manager.replica.epoch)
+        forced = force_new_cluster(
+            record.member_id,
+            log.hard_state,
+            log.snapshot,
+            log.entries,
+            epoch=new_epoch(manager.replica.epoch, lambda n: rng.getrandbits(8 * n).to_bytes(n)),
+            context=member_context(host.node_id, host.addr),
+        )
+        log.write(None, forced.hard_state, forced.entries)
+        record = attrs.evolve(record, addr=host.addr, epoch=forced.hard_state.epoch, managers=())
+        disk.save(RECORD, record.to_bytes())
+        self._start(host, record)
+        self.recovered(host, max(kept, log.snapshot.index if log.snapshot else 0))
 
     def join(
         self, host: SimulatedHost, role: Role, via: SimulatedHost, done: Done | None = None
@@ -301,6 +342,7 @@ class World:
             record = NodeRecord(identity, host.addr, managers=reply.managers)
             host.disk.save(RECORD, record.to_bytes())
             host.identity = identity
+            host.is_stray = self._swarm is not None and reply.swarm_id != self._swarm.id
             self.entered(host, role)
             self._start(host, record)
         elif isinstance(reply.error, PermissionDenied):
@@ -368,7 +410,7 @@ class World:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
         self.crash(host)
         host.disk.wipe()
-        host.identity = None
+        host.identity, host.is_stray = None, False
 
     def stop(self, host: SimulatedHost) -> None:
         """Ask the node to stop cleanly."""
@@ -412,8 +454,20 @@ class World:
         return (host for host in self.hosts.values() if host.machine is not None)
 
     def managers(self) -> Iterator[SimulatedHost]:
-        """Return the hosts whose node runs a Raft member."""
-        return (host for host in self.hosts.values() if host.machine and host.machine.manager)
+        """Return the hosts whose node runs a member of the swarm's Raft group."""
+        return (
+            host
+            for host in self.hosts.values()
+            if host.machine and host.machine.manager and not self.is_outsider(host)
+        )
+
+    def is_outsider(self, host: SimulatedHost) -> bool:
+        """Return whether a host's node has a log that is not the swarm's: it belongs to a stray
+        swarm, or is a manager that a forced recovery has left behind."""
+        if host.is_stray or not self._former_epochs:
+            return host.is_stray
+        manager = host.machine.manager if host.machine is not None else None
+        return manager is not None and manager.replica.epoch in self._former_epochs
 
     def host_at(self, addr: str) -> SimulatedHost | None:
         """Return the host with this address."""
@@ -446,11 +500,12 @@ class World:
         if machine is None:
             return
         self.steps += 1
+        observers = () if self.is_outsider(host) else self.observers
         effects = machine.step(self.now + LOCAL_OFFSET_S, input)
         if self.records:
             host.recordings[-1].add(self.local(host), input, effects)
         for effect in effects:
-            for observer in self.observers:
+            for observer in observers:
                 observer(self.now, host, effect)
             if type(effect) is SendTo:  # the most common effect
                 self._transmit(host, effect.addr, effect.message, effect.node_id)
@@ -511,6 +566,7 @@ class World:
                     host.disk.crash()  # nobody waits for these writes any more
                 host.life += 1
                 host.wake_at = None
+                self.halted(host, effect)
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 

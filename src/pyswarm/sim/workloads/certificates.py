@@ -236,8 +236,8 @@ class CertificateWorkload(MemberWorkload):
 
     def _trust_violations(self, store: Store) -> Iterator[Violation]:
         for names in self.certificates.untrusted_peers:
-            hosts = [self._world.hosts[name] for name in names]
-            if all(store.node(host.node_id) is not None for host in hosts):
+            hosts = [self._world.hosts.get(name) for name in names]
+            if all(host is not None and store.node(host.node_id) is not None for host in hosts):
                 one, other = names
                 yield Violation("roots", f"{one} does not know the root of {other}'s certificate")
         self.certificates.untrusted_peers.clear()

@@ -6,7 +6,7 @@ runs slow by up to the documented bound. Wall clocks are set forward and back me
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import attrs
@@ -14,11 +14,11 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import LeaseLost, SwarmError
 from pyswarm.invariants.locks import LOCK_LABEL, TOKEN_LABEL, LockHistory
-from pyswarm.invariants.state import Violation
-from pyswarm.model import ConfigSpec, Lock, Request, Sealed
+from pyswarm.model import Lock, Request
+from pyswarm.model.labels import FrozenDict
 from pyswarm.model.requests import (
     AcquireLock,
-    CreateConfig,
+    CreateObject,
     Fence,
     ReleaseLock,
     RenewLock,
@@ -29,17 +29,20 @@ from pyswarm.node.locks import HOLD_FRACTION, RENEW_FRACTION
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
+from pyswarm.store import Commit, Store
 
 NAMES = ("first", "second")
 CALLERS_MAX = 6
 DRIFT_MAX = 0.05  # by how much a caller's clock may be slower than a manager's
 CLOCK_SET_MAX_S = 60.0
-PAYLOAD = Sealed(1, b"", b"simulated", 9, b"")
+
+EXPIRY_SLACK_S = 4.0
+"""How long a lock may outlast its ``ttl``, counting only the time in which the swarm commits."""
+COMMIT_GAP_MAX_S = 0.5  # a longer pause between two commits may be an outage
 
 
 @attrs.define(eq=False)
-class _Caller:
+class LockCaller:
     """A process that wants a lock, and asks through the node on ``host``."""
 
     id: str
@@ -57,9 +60,22 @@ class _Caller:
         elapsed = (now - self.renewed_at) * self.clock_rate
         return not self.has_ended and elapsed < self.ttl * HOLD_FRACTION
 
+    def scope(self, owner: str = "") -> RequestScope:
+        """Return the scope of a write through the caller's lease."""
+        return RequestScope((Fence(self.name, self.token),), owner)
+
+    def marked_object(self, kind: str, name: str) -> CreateObject:
+        """Return the request for an object whose labels tell the checks which lease wrote it."""
+        labels = FrozenDict({LOCK_LABEL: self.name, TOKEN_LABEL: str(self.token)})
+        return CreateObject(kind, name, b"{}", labels)
+
 
 class LocksWorkload(Workload):
     """Random actions of lock callers, ``every_s`` seconds apart on average."""
+
+    names: tuple[str, ...] = NAMES
+    """The names of the locks."""
+    ttls: tuple[float, ...] = (1.0, 3.0, 8.0)
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
@@ -69,9 +85,12 @@ class LocksWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.4) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._callers: list[_Caller] = []
+        self._callers: list[LockCaller] = []
         self._history = LockHistory()
         self._seen = 0
+        self._tokens: dict[str, int] = {}  # the last token that a caller got, by lock name
+        self._committed_at = self._served_s = 0.0
+        self._expiries: dict[str, float] = {}  # by lock id, in terms of `_served_s`
         world.observers.append(self._observe)
 
     def unsettled(self, store: Store) -> list[str]:
@@ -80,19 +99,42 @@ class LocksWorkload(Workload):
             f"{lock.id} has not expired" for lock in store.all("lock")
         ]
 
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Also end all callers, whose leases may be lost. Tokens must continue to grow."""
+        super().rewind(version, commits)
+        self._seen, self._history, self._expiries = version, LockHistory(), {}
+        for commit in commits:
+            list(self._history.check(commit))
+        for caller in self._callers:
+            caller.has_ended = True
+
     def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
         if not isinstance(effect, Published) or effect.commit is None:
             return
         if effect.commit.version > self._seen:
             self._seen = effect.commit.version
             self._new_violations += self._history.check(effect.commit)
+            self._check_expiries(now, effect.commit)
         for change in effect.commit.changes:
             if change.kind == "lock" and change.new is not None:
                 for caller in self._callers:
                     if caller.id == change.id and caller.host is host:
                         self._enter_if_granted(caller, change.new)
 
-    def _enter_if_granted(self, caller: _Caller, lock: Lock) -> None:
+    def _check_expiries(self, now: float, commit: Commit) -> None:
+        """Check that locks which nobody renews are freed in time."""
+        self._served_s += min(now - self._committed_at, COMMIT_GAP_MAX_S)
+        self._committed_at = now
+        for kind, old, new, _ in commit.changes:
+            if kind == "lock" and new is None:
+                self._expiries.pop(old.id, None)
+            elif kind == "lock" and new.name in self.names:
+                self._expiries[new.id] = self._served_s + new.ttl + EXPIRY_SLACK_S
+        for id, expiry in self._expiries.items():
+            if expiry < self._served_s:
+                self._violate("leases expire", f"{id} keeps its lock long after its last renewal")
+
+    def _enter_if_granted(self, caller: LockCaller, lock: Lock) -> None:
         """Let a caller enter its critical section, if ``lock`` shows that the caller is the
         holder."""
         now = self._world.now
@@ -101,27 +143,35 @@ class LocksWorkload(Workload):
         for other in self._callers:
             if other.name == caller.name and other.token and other.is_alive(now):
                 message = f"{caller.id} got {caller.name} while {other.id} relied on its lease"
-                self._new_violations.append(Violation("one holder", message))
-        caller.token = lock.token
+                self._violate("one holder", message)
+        if lock.token <= (last := self._tokens.get(lock.name, 0)):
+            self._violate("growing tokens", f"{caller.id} got token {lock.token} after {last}")
+        caller.token = self._tokens[lock.name] = lock.token
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        return (*self._caller_actions(), self._set_clock)
+
+    def _caller_actions(self) -> tuple[Callable[[Store], Any], ...]:
         return (
             *(self._acquire, self._acquire, self._acquire, self._release, self._release),
-            *(self._write, self._write, self._pause, self._set_clock),
+            *(self._write, self._write, self._pause),
         )
 
-    def _live_callers(self) -> list[_Caller]:
+    def _live_callers(self) -> list[LockCaller]:
         return [caller for caller in self._callers if caller.is_alive(self._world.now)]
 
     def _acquire(self, store: Store) -> None:
-        if len(self._live_callers()) >= CALLERS_MAX:
-            return
+        if len(self._live_callers()) < CALLERS_MAX:
+            self._add_caller()
+
+    def _add_caller(self) -> None:
         rng, world = self._rng, self._world
         self._name_count += 1
-        caller = _Caller(
-            id=f"caller-{self._name_count}",
-            name=rng.choice(NAMES),
-            ttl=rng.choice((1.0, 3.0, 8.0)),
+        name = rng.choice(self.names)
+        caller = LockCaller(
+            id=f"{name}-caller-{self._name_count}",
+            name=name,
+            ttl=rng.choice(self.ttls),
             host=rng.choice(list(world.managers())),
             clock_rate=1 - rng.uniform(0, DRIFT_MAX),
             renewed_at=world.now,
@@ -139,9 +189,14 @@ class LocksWorkload(Workload):
         body = AcquireLock(caller.id, caller.name, caller.ttl, wait=rng.chance(0.9))
         self._send(caller, body, answered)
 
-    def _renew(self, caller: _Caller) -> None:
+    @property
+    def _has_finished(self) -> bool:
+        """Whether the callers have exited, and renew no lease any more."""
+        return self._stopped
+
+    def _renew(self, caller: LockCaller) -> None:
         world, sent_at = self._world, self._world.now
-        if self._stopped or not caller.is_alive(sent_at):
+        if self._has_finished or not caller.is_alive(sent_at):
             return
 
         def answered(lock: Lock | None, error: SwarmError | None) -> None:
@@ -165,10 +220,8 @@ class LocksWorkload(Workload):
         if holders := [caller for caller in self._callers if caller.token][-CALLERS_MAX:]:
             caller = self._rng.choice(holders)
             self._name_count += 1
-            labels = {LOCK_LABEL: caller.name, TOKEN_LABEL: str(caller.token)}
-            body = CreateConfig(ConfigSpec(f"write-{self._name_count}", labels=labels), PAYLOAD)
-            scope = RequestScope((Fence(caller.name, caller.token),))
-            self._send(caller, body, self._on_answer, scope)
+            body = caller.marked_object("Write", f"write-{self._name_count}")
+            self._send(caller, body, self._on_answer, caller.scope())
 
     def _pause(self, store: Store) -> None:
         if live := self._live_callers():
@@ -181,7 +234,7 @@ class LocksWorkload(Workload):
 
     def _send(
         self,
-        caller: _Caller,
+        caller: LockCaller,
         body: Any,
         done: Callable[[Any, SwarmError | None], None],
         scope: RequestScope | None = None,
@@ -189,4 +242,5 @@ class LocksWorkload(Workload):
         host = caller.host
         if host.is_up:
             self.asked: int = self.asked + 1
-            self._world.call(host, Request(f"lock {self.asked}", body, host.identity, scope), done)
+            request = Request(f"{caller.id} {self.asked}", body, host.identity, scope)
+            self._world.call(host, request, done)

@@ -8,7 +8,7 @@ restore.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from pyswarm.env import Rng
@@ -20,7 +20,7 @@ from pyswarm.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
 from pyswarm.node.objects import objects_of
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.sim.world import World
-from pyswarm.store import Store
+from pyswarm.store import Commit, Store
 
 KIND = "Account"
 NAMES = ("a", "b", "c", "d", "e")
@@ -30,9 +30,13 @@ WATCH_EVERY_S = 0.7
 class ObjectWorkload(Workload):
     """Random transfers, creations and removals, and one watcher."""
 
-    def __init__(self, world: World, rng: Rng) -> None:
-        super().__init__(world, rng, every_s=0.2)
+    def __init__(self, world: World, rng: Rng, *, every_s: float = 0.2) -> None:
+        super().__init__(world, rng, every_s=every_s)
         self._watch_rng = rng.child("watcher")
+        self.changes: int = 0  # the number of changes that the watcher has received
+        self._start_watcher()
+
+    def _start_watcher(self) -> None:
         self._cursor = ObjectCursor(KIND)
         self._mirror = ObjectMirror()
         self._manager: Manager | None = None  # the manager whose store the cursor reads
@@ -40,7 +44,12 @@ class ObjectWorkload(Workload):
         self._read_version = 0
         self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
         self._removed: dict[str, None] = {}
-        self.changes: int = 0  # the number of changes that the watcher has received
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Also start a new watcher, since the changes that it has received may be undone."""
+        super().rewind(version, commits)
+        self._cursor.close()
+        self._start_watcher()
 
     def start(self) -> None:
         """Begin to send requests and to watch."""

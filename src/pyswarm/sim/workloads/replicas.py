@@ -13,15 +13,14 @@ violation.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import Any
 
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.errors import SwarmError
-from pyswarm.invariants.state import Violation
+from pyswarm.errors import ForeignPeer, SwarmError
 from pyswarm.machine import Effect
 from pyswarm.model import (
     ConfigSpec,
@@ -30,9 +29,11 @@ from pyswarm.model import (
     NodeState,
     Replicated,
     Role,
+    RootCAState,
     Sealed,
     ServiceSpec,
     TaskSpec,
+    TaskState,
 )
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateConfig, CreateService, RemoveNode
@@ -44,10 +45,12 @@ from pyswarm.node.formation import (
     NoAnswer,
     PeerState,
     Survey,
+    check_member,
     lacks_leader,
     member_state,
     peers_found,
 )
+from pyswarm.node.machine import INIT_UNFINISHED
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Configuration
 from pyswarm.sim.faults import Faults
@@ -58,6 +61,7 @@ from pyswarm.store import Commit, Store
 REPLICAS_MAX = 7
 POLL_S = 0.1  # the interval at which the platform polls its replicas
 SURVEY_EVERY_S = 0.5
+SUPERVISOR_S = 0.2  # how long the supervisor takes to start a process that has exited
 JOIN_S = 2.0  # how long a replica waits for the answer to its join request
 DNS_LAG_MAX_S = 4.0
 REMOVE_AFTER_S = 5.0  # shorter than in production, so that it expires within a history
@@ -75,6 +79,8 @@ class ReplicaWorkload(Workload):
     """The platform and its clients; see the module's docstring."""
 
     starts_hosts = True
+    root: RootCAState | None = None
+    """The root certificate with which the swarm is founded."""
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
@@ -91,17 +97,20 @@ class ReplicaWorkload(Workload):
         self._policy = ReplicaPolicy(managers, expect, is_elastic, remove_after_s=REMOVE_AFTER_S)
         self._dns_lag_s = rng.choice((0.0, DNS_LAG_MAX_S))
         self._dns: list[tuple[float, list[str]]] = [(0.0, [])]
+        self._replicas_max = REPLICAS_MAX
         self._hosts_added = self._addresses = 0
         self._forming: dict[str, Formation] = {}  # by host name
         self._stopped_at: dict[str, float] = {}
-        """The wall-clock time of each node's clean stop, by node id, until it starts again."""
+        """The time of each node's clean stop, by node id, until it starts again."""
         self._protected = ""  # the id of a node that must keep its vote now
         self._acknowledged: list[str] = []
+        self._seen = 0
         self._step = "the first start"
         self.steps_taken: list[str] = []
         world.checks_node_ids = True
         world.identified = _as_manager
         world.observers.append(self._observe)
+        world.halted = self._on_halt
 
     def start(self) -> None:
         """Begin the platform's work and the clients' requests."""
@@ -118,7 +127,7 @@ class ReplicaWorkload(Workload):
     def _operate(self) -> Steps:
         yield from self._first_start()
         while True:
-            yield from _until(self._is_healthy)
+            yield from until(self._is_healthy)
             self._step = ""
             yield from self._pause(self._platform_rng.uniform(0.0, 2.0))
             if self._stopped:
@@ -133,7 +142,7 @@ class ReplicaWorkload(Workload):
     def _possible_steps(self) -> list[Callable[[Rng], Steps]]:
         count, policy = len(self._world.hosts), self._policy
         steps: list[Callable[[Rng], Steps]] = [self._surge, self._move_each, self._move_all]
-        if count < REPLICAS_MAX:
+        if count < self._replicas_max:
             steps.append(self._scale_up)
         if count > (1 if policy.is_elastic else policy.managers):
             steps += [self._scale_down, self._scale_down]
@@ -151,17 +160,17 @@ class ReplicaWorkload(Workload):
         while len(self._world.hosts) < self._policy.managers:
             host = self._add_replica()
             if self._policy.bootstrap_expect == 1:
-                yield from _until(partial(_is_ready, host))
+                yield from until(partial(is_ready, host))
 
     def _surge(self, rng: Rng) -> Steps:
         """Replace replicas with new replicas that have empty disks. Each new replica starts before
         the old replica stops."""
         for old in self._shuffled(rng)[:3]:
-            yield from _until(partial(_is_ready, self._add_replica()))
+            yield from until(partial(is_ready, self._add_replica()))
             yield from self._terminate([old])
 
     def _scale_up(self, rng: Rng) -> Steps:
-        for _ in range(1 + rng.below(REPLICAS_MAX - len(self._world.hosts))):
+        for _ in range(1 + rng.below(self._replicas_max - len(self._world.hosts))):
             self._add_replica()
         yield
 
@@ -178,7 +187,7 @@ class ReplicaWorkload(Workload):
         for host in self._shuffled(rng):
             yield from self._stop([host])
             self._start_again([host], [self._new_address()])
-            yield from _until(partial(_is_ready, host))
+            yield from until(partial(is_ready, host))
 
     def _move_all(self, rng: Rng) -> Steps:
         """Stop all replicas at once, cleanly or not. They return at new addresses, or at each
@@ -199,8 +208,7 @@ class ReplicaWorkload(Workload):
         else:
             self._delete(host)
             self._add_replica()
-        end = self._world.now + REPLACED_WITHIN_S
-        yield from _until(lambda: self._is_healthy() or self._world.now >= end)
+        yield from self._pause(REPLACED_WITHIN_S, self._is_healthy)
         if self._is_calm and not self._is_healthy():
             self._violate("a failed voter is replaced", f"{host.name} still has its vote")
 
@@ -227,7 +235,7 @@ class ReplicaWorkload(Workload):
         self._world.crash(host)
         yield from self._pause(RESTART_S)
         self._start_again([host], [host.addr])
-        yield from _until(partial(_is_ready, host))
+        yield from until(partial(is_ready, host))
         self._protected = ""
 
     # -- building blocks of the steps
@@ -236,6 +244,7 @@ class ReplicaWorkload(Workload):
         self._hosts_added += 1
         host = self._world.add_host(f"replica-{self._hosts_added}")
         host.labels = {REPLICA_LABEL: self._policy.label}
+        host.clock_skew_s = self.faults.clock_offset(self._world.rng.child(f"clock {host.name}"))
         self._world.move(host, self._new_address())
         self._update_dns(also_listed)
         self._run(self._replica(host), SURVEY_EVERY_S)
@@ -245,7 +254,7 @@ class ReplicaWorkload(Workload):
         runs = [(host, host.life) for host in hosts if host.is_up]
         for host, _ in runs:
             self._world.stop(host)
-        yield from _until(lambda: all(host.life != life for host, life in runs))
+        yield from until(lambda: all(host.life != life for host, life in runs))
         for host, _ in runs:
             record = host.disk.record
             if self._is_calm and not (record and record.member_id and host.disk.last_index):
@@ -254,8 +263,7 @@ class ReplicaWorkload(Workload):
     def _terminate(self, hosts: Sequence[SimulatedHost]) -> Steps:
         """Stop replicas, and delete them with their disks."""
         yield from self._stop(hosts)
-        end = self._world.now + RESTART_S
-        yield from _until(lambda: self._world.leader() is not None or self._world.now >= end)
+        yield from self._pause(RESTART_S, lambda: self._world.leader() is not None)
         for host in hosts:
             if not self._may_vote(host):
                 self._delete(host)
@@ -272,8 +280,7 @@ class ReplicaWorkload(Workload):
         self._update_dns()
         for host in hosts:
             self._stopped_at.pop(host.node_id, None)
-            if host.disk.record is not None:
-                self._world.start(host)
+            self.restart(host)
 
     def _delete(self, host: SimulatedHost) -> None:
         self._world.remove_host(host)
@@ -288,15 +295,16 @@ class ReplicaWorkload(Workload):
         rng.shuffle(hosts)
         return hosts
 
-    def _pause(self, seconds: float) -> Steps:
+    def _pause(self, seconds: float, is_over: Callable[[], bool] = lambda: False) -> Steps:
+        """Wait for ``seconds``, or until ``is_over`` returns True."""
         end = self._world.now + seconds
-        yield from _until(lambda: self._world.now >= end)
+        yield from until(lambda: self._world.now >= end or is_over())
 
     def _update_dns(self, also_listed: Sequence[str] = ()) -> None:
         listed = [host.addr for host in self._world.hosts.values()]
         self._dns.append((self._world.now, [*listed, *also_listed]))
 
-    def _resolve(self) -> list[str]:
+    def _resolve(self, host: SimulatedHost) -> list[str]:
         as_of = max(0.0, self._world.now - self._dns_lag_s * self._platform_rng.random())
         return next(listed for since, listed in reversed(self._dns) if since <= as_of)
 
@@ -308,9 +316,49 @@ class ReplicaWorkload(Workload):
             if host.disk.record is None and not host.is_up:
                 yield from self._form(host)
             elif host.machine is not None and lacks_leader(host.machine):
-                survey = self._survey(host, self._resolve())
+                survey = self._survey(host, self._resolve(host))
                 self._world.send_input(host, peers_found(_own_state(host), survey))
+            elif host.machine is not None and host.machine.manager is None:
+                self._request_promotion(host)
             yield
+
+    def restart(self, host: SimulatedHost) -> None:
+        """Start a replica that has state, unless ``Cluster.form`` refuses to. In that case the
+        supervisor tries again."""
+        if host.is_up or host.disk.record is None:
+            return
+        try:
+            check_member(_own_state(host), self._survey(host, self._resolve(host)))
+        except ForeignPeer:
+            self._world.at(SUPERVISOR_S, partial(self.restart, host))
+        else:
+            self._world.start(host)
+
+    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+        """Have the supervisor start a replica again, unless the platform has stopped it."""
+        if halt.reason == "stopped":
+            self._stopped_at[host.node_id] = self._world.now
+        elif halt.error is not None and halt.error.message == INIT_UNFINISHED:
+            self._world.wipe(host)  # it crashed while it was founding the swarm
+        else:
+            self._world.noted("supervised restarts", f"{host.name}: {halt.error or halt.reason}")
+            if not self._may_halt(host):
+                self._violate("replicas keep running", f"{host.name}: {halt.error or halt.reason}")
+            self._world.at(SUPERVISOR_S, partial(self.restart, host))
+
+    def _may_halt(self, host: SimulatedHost) -> bool:
+        return False
+
+    def _request_promotion(self, host: SimulatedHost) -> None:
+        """Have the leader promote a replica that is a worker, as after a forced recovery."""
+        leader = self._world.leader()
+        if leader is None or leader.machine is None:
+            return
+        node = leader.machine.store.node(host.node_id)
+        is_worker = node is not None and not node.should_be_manager
+        if node is not None and is_worker and self._world.network.connects(host.name, leader.name):
+            promotion = node_update(node, desired_role=Role.MANAGER)
+            self._world.request(leader, promotion, super()._on_answer)
 
     def _form(self, host: SimulatedHost) -> Steps:
         world = self._world
@@ -319,20 +367,27 @@ class ReplicaWorkload(Workload):
         decision = None
         while not isinstance(decision, FoundSwarm | Join):
             yield
-            formation.list_peers(self._resolve(), world.now)
-            decision = formation.step(self._survey(host, formation.own.peers))
+            if world.hosts.get(host.name) is not host:
+                return
+            formation.list_peers(self._resolve(host), world.now)
+            try:
+                decision = formation.step(self._survey(host, formation.own.peers))
+            except ForeignPeer:  # the process exits, and the supervisor starts it again
+                return
         del self._forming[host.name]
         if isinstance(decision, Join):
             via = world.host_at(decision.managers[0])
             assert via is not None
             world.join(host, Role.MANAGER, via)
-            end = world.now + JOIN_S
-            yield from _until(lambda: host.is_up or world.now >= end)
+            yield from self._pause(JOIN_S, lambda: host.is_up)
             world.cancel_join(host)
-            return
-        if any(known_host.disk.record is not None for known_host in world.hosts.values()):
+        else:
+            self._found(host)
+
+    def _found(self, host: SimulatedHost) -> None:
+        if any(known_host.disk.record is not None for known_host in self._world.hosts.values()):
             self._violate("one swarm", f"{host.name} founds another")
-        world.found(host, is_forming=self._policy.bootstrap_expect > 1)
+        self._world.found(host, self.root, is_forming=self._policy.bootstrap_expect > 1)
 
     def _survey(self, host: SimulatedHost, addrs: Iterable[str]) -> Survey:
         def answer(peer: SimulatedHost | None) -> PeerState | NoAnswer:
@@ -369,22 +424,17 @@ class ReplicaWorkload(Workload):
 
     # -- the checks
 
-    @property
+    @cached_property
     def _is_calm(self) -> bool:
-        return self.faults == Faults.none()
-
-    def _violate(self, invariant: str, message: str) -> None:
-        self._new_violations.append(Violation(invariant, message))
+        """Whether there are no faults other than the platform's steps and wrong clocks, on which no
+        duration may depend."""
+        others = attrs.evolve(
+            self.faults, log_entries=0, clock_skew_max_s=0.0, clock_jump_every_s=0.0, wrong_year=0.0
+        )
+        return others == Faults.none()
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
-        if type(effect) is Halted and effect.reason == "stopped":
-            self._stopped_at[host.node_id] = self._world.wall(host)
-        # The replica crashed while it was founding the swarm.
-        elif type(effect) is Halted and not self._acknowledged:
-            self._world.at(0.0, partial(self._world.wipe, host))
-        elif type(effect) is Halted:
-            self._violate("replicas keep running", f"{host.name} halts: {effect.reason}")
-        elif type(effect) is Observed and effect.event == "voter.added":
+        if type(effect) is Observed and effect.event == "voter.added":
             self._check_promotion(host, effect.fields["replica"])
         elif type(effect) is Observed and effect.event == "voter.removed":
             if self._is_calm and effect.fields["replica"] == self._protected:
@@ -400,11 +450,15 @@ class ReplicaWorkload(Workload):
                 self._violate("a voter has caught up", f"{host.name} has {host.disk.last_index}")
 
     def _check_assignments(self, commit: Commit) -> None:
-        for change in commit.changes:
-            if change.kind != "task" or change.new is None or (change.old and change.old.node_id):
+        if commit.version <= self._seen:
+            return
+        self._seen = commit.version
+        for kind, old, new, _ in commit.changes:
+            if kind != "task" or new is None or new.state is not TaskState.ASSIGNED:
                 continue
-            if commit.stamp > self._stopped_at.get(change.new.node_id, inf):
-                self._violate("a stopped node gets no tasks", f"task {change.id}")
+            is_new = old is None or old.state is not TaskState.ASSIGNED
+            if is_new and self._world.now > self._stopped_at.get(new.node_id, inf) + POLL_S:
+                self._violate("a stopped node gets no tasks", f"task {new.id}")
 
     def _may_vote(self, host: SimulatedHost) -> bool:
         """Return False if the leader knows that a replica has no vote."""
@@ -413,7 +467,18 @@ class ReplicaWorkload(Workload):
             return True
         replica = leader.machine.manager.replica
         configurations = replica.configuration, replica.committed_configuration
-        return any(host.node_id in _voters(configuration) for configuration in configurations)
+        return any(host.node_id in _voter_ids(configuration) for configuration in configurations)
+
+    def _voters(self) -> list[SimulatedHost]:
+        """Return the hosts that vote, according to the leader. The list is empty if there is no
+        leader, or while the membership changes."""
+        leader = self._world.leader()
+        if leader is None or leader.machine is None or leader.machine.manager is None:
+            return []
+        replica = leader.machine.manager.replica
+        is_stable = replica.configuration is replica.committed_configuration
+        voters = _voter_ids(replica.configuration) if is_stable else []
+        return [host for host in self._world.hosts.values() if host.node_id in voters]
 
     def _is_healthy(self) -> bool:
         """Return whether all replicas are ready, and the right number of them vote."""
@@ -421,14 +486,13 @@ class ReplicaWorkload(Workload):
         if leader is None or leader.machine is None or leader.machine.manager is None:
             return False
         replica, store = leader.machine.manager.replica, leader.machine.store
-        voters = _voters(replica.configuration)
         return (
-            all(map(_is_ready, hosts))
+            all(map(is_ready, hosts))
+            and not any(map(self._world.is_outsider, hosts))
             and not self._world.network.is_cut
             and not store.swarm.is_forming
-            and replica.configuration is replica.committed_configuration
-            and len(voters) == min(self._policy.managers, len(hosts))
-            and sum(host.node_id in voters for host in hosts) == len(voters)
+            and len(self._voters()) == len(replica.configuration.voters)
+            and len(replica.configuration.voters) == min(self._policy.managers, len(hosts))
         )
 
     def unsettled(self, store: Store) -> list[str]:
@@ -440,11 +504,13 @@ class ReplicaWorkload(Workload):
         return reasons + super().unsettled(store)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """Remove dead nodes as an operator would, unless the swarm is elastic."""
-        if self._policy.is_elastic or self._step:
+        """Remove dead nodes as an operator would, except for the managers that an elastic swarm
+        removes by itself."""
+        if self._step:
             return False
         host_node_ids = [known_host.node_id for known_host in self._world.hosts.values()]
         dead = [node for node in store.nodes() if node.id not in host_node_ids]
+        dead = [node for node in dead if not (self._policy.is_elastic and node.should_be_manager)]
         for node in dead:
             demotion = node_update(node, desired_role=Role.WORKER)
             body = demotion if node.should_be_manager else RemoveNode(node.id, True)
@@ -452,22 +518,22 @@ class ReplicaWorkload(Workload):
         return bool(dead)
 
 
-def _until(condition: Callable[[], bool]) -> Steps:
+def until(condition: Callable[[], bool]) -> Steps:
     while not condition():
         yield
 
 
-def _is_ready(host: SimulatedHost) -> bool:
+def is_ready(host: SimulatedHost) -> bool:
     """Return whether ``Cluster.form`` would have finished starting this replica, and entered the
     user's ``with`` block."""
     machine = host.machine
-    if machine is None or machine.manager is None or lacks_leader(machine):
+    if machine is None or machine.manager is None or lacks_leader(machine) or host.is_stray:
         return False
     own = machine.store.node(host.node_id)
     return own is not None and own.state is NodeState.READY and own.addr == host.addr
 
 
-def _voters(configuration: Configuration) -> list[str]:
+def _voter_ids(configuration: Configuration) -> list[str]:
     return [node_of_member(member).node_id for member in configuration.members if member.voter]
 
 

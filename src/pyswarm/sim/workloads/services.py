@@ -6,7 +6,7 @@ requests are remembered, so that a checker can look for them at the end.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import attrs
@@ -58,7 +58,7 @@ from pyswarm.node.config import TICK_S
 from pyswarm.node.membership import node_of_member
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
+from pyswarm.store import Commit, Store
 
 SERVICES_MAX = 6
 REPLICAS_MAX = 8
@@ -128,6 +128,8 @@ class Workload:
         self.every_s = every_s
         self.faults: Faults = Faults.none()
         """The faults of this history; the simulation sets them."""
+        self.size: tuple[int, int] = (3, 0)
+        """The numbers of managers and workers that were asked for; the simulation sets them."""
         self._name_count = 0
         self._stopped = False
         self.asked: int = 0
@@ -148,6 +150,16 @@ class Workload:
     def stop(self) -> None:
         """Send no more requests."""
         self._stopped = True
+
+    def restart(self, host: SimulatedHost) -> None:
+        """Start the node on a host again after a crash."""
+        self._world.start(host)
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Forget what happened after ``version``, which a forced recovery may have lost.
+        ``commits`` are the commits up to that version."""
+        self.confirmed = [confirmed for confirmed in self.confirmed if confirmed[2] <= version]
+        self._replaced.clear()
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair whatever keeps the swarm from converging, and return whether there was anything.
@@ -173,6 +185,9 @@ class Workload:
         return [
             f"no host is node {node.id}" for node in store.nodes() if node.id not in host_node_ids
         ]
+
+    def _violate(self, invariant: str, message: str) -> None:
+        self._new_violations.append(Violation(invariant, message))
 
     def _schedule_next(self) -> None:
         self._world.at(2 * self.every_s * self._times.random(), self._send_random_request)
@@ -227,6 +242,10 @@ class Workload:
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         """Return the functions that create requests; a function is listed several times to make it
         more likely."""
+        return (*self._service_makers(), self._role, self._remove_node, self._join)
+
+    def _service_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        """Return the functions whose requests leave the membership as it is."""
         return (
             self._create,
             self._create,
@@ -244,9 +263,6 @@ class Workload:
             self._remove_network,
             self._create_payload,
             self._remove_payload,
-            self._role,
-            self._remove_node,
-            self._join,
         )
 
     def _service(self, store: Store) -> Service | None:

@@ -1,0 +1,224 @@
+"""The platform of the combined histories, whose steps include disasters.
+
+Beside the steps of :mod:`.replicas`, the platform restores an old copy of a disk, lets a disk stay
+full, answers a new replica with a stale DNS record, and loses a majority for good.
+
+Every disaster is *fair*, which means that pyswarm promises to survive it. One disaster happens at a
+time, and the next step waits until the swarm is healthy. An old disk is restored only if all other
+replicas remember a later start, since nothing else could reveal its age.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import attrs
+
+from pyswarm.env import Rng
+from pyswarm.machine import Effect
+from pyswarm.model.requests import CreateObject
+from pyswarm.node import Halted, SendTo
+from pyswarm.node.messages import RaftPacket
+from pyswarm.node.voters import REPLACE_AFTER_S
+from pyswarm.raft import DiskLost
+from pyswarm.raft.message import StartReply, VoteReply, VoteRequest
+from pyswarm.sim.certificates import first_root
+from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload, Steps, is_ready, until
+from pyswarm.sim.world import SimulatedHost, World
+from pyswarm.store import Commit
+
+SPARES = (0, 1, 1, 2)  # the possible numbers of spares at the first start
+ANNOUNCED_WITHIN_S = 3.0  # how long the platform waits for all peers to learn of a start
+STALE_ANSWER_S = 2.0  # for how long DNS lists only the replica that asks
+SILENCE_MAX_S = 20.0  # how long two swarms that can reach each other may serve without a report
+FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
+
+
+class DisasterWorkload(ReplicaWorkload):
+    """The platform's steps and disasters. It has no clients of its own."""
+
+    root = first_root("root 0")
+
+    def __init__(self, world: World, rng: Rng) -> None:
+        super().__init__(world, rng)
+        self._old_node = ""  # the id of the node that runs on an old copy of its disk
+        self._is_refused = False  # whether that node has halted because of its disk
+        self._reminded: dict[tuple[str, str], None] = {}
+        """The pairs of a host and a node, if the host has stored a start of that node."""
+        self._misled_until: dict[str, float] = {}  # by host name
+
+    def start(self) -> None:
+        """Begin the platform's work, with ``managers`` voters and at most ``workers`` spares."""
+        managers, workers = self.size
+        expect = self._platform_rng.choice((managers, 1))
+        self._policy = attrs.evolve(self._policy, managers=managers, bootstrap_expect=expect)
+        self._replicas_max = managers + min(workers, max(SPARES))
+        self._run(self._operate(), POLL_S)
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Also check the commits that replace the lost commits."""
+        super().rewind(version, commits)
+        self._seen = version
+
+    def _first_start(self) -> Steps:
+        yield from super()._first_start()
+        yield from until(self._is_healthy)
+        spares = self._platform_rng.choice(SPARES)
+        for _ in range(min(spares, self._replicas_max - len(self._world.hosts))):
+            self._add_replica()
+
+    def _possible_steps(self) -> list[Callable[[Rng], Steps]]:
+        steps, voters = super()._possible_steps(), len(self._voters())
+        if voters >= 2:
+            steps += [self._forced_recovery, self._forced_recovery]
+        if voters >= 3:
+            steps += [self._old_disk] * 3
+        if 3 <= voters < len(self._world.hosts):
+            steps += [self._full_disk, self._full_disk]
+        if self._policy.bootstrap_expect == 1 and self._has_data():
+            steps += [self._stray_swarm] * 3
+        return steps
+
+    # -- old disks
+
+    def _old_disk(self, rng: Rng) -> Steps:
+        """Start a voter from an old copy of its disk. Sometimes only a voter that has missed the
+        latest writes is running then, and the two would be a majority."""
+        world, voters = self._world, self._voters()
+        rng.shuffle(voters)
+        host, lagging, *others = voters
+        copy, peers = host.disk.copy(), [name for name in world.hosts if name != host.name]
+        for _ in range(1 + rng.below(2)):
+            self._start_again([host], [host.addr])
+            self._reminded.clear()
+            yield from self._pause(ANNOUNCED_WITHIN_S, lambda: self._all_remember(peers, host))
+            if not self._all_remember(peers, host):
+                return
+        away = others if rng.chance(0.6) else []
+        if away:
+            world.crash(lagging)
+        yield from self._pause(rng.uniform(1.0, 3.0))
+        for stopped in (host, *away):
+            world.crash(stopped)
+        world.noted("old disks", host.name)
+        host.disk.restore(copy)
+        self._old_node, self._is_refused = host.node_id, False
+        self.restart(host)
+        yield from self._pause(rng.choice((0.0, 0.0, 2.0)))
+        self.restart(lagging)
+        yield from self._pause(rng.uniform(2.0, 5.0) if away else 0.0)
+        for stopped in away:
+            self.restart(stopped)
+        yield from until(lambda: host.node_id != self._old_node or is_ready(host))
+
+    def _all_remember(self, peers: Sequence[str], host: SimulatedHost) -> bool:
+        return all((peer, host.node_id) in self._reminded for peer in peers)
+
+    def _may_halt(self, host: SimulatedHost) -> bool:
+        return host.node_id == self._old_node
+
+    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+        self._is_refused |= isinstance(halt.error, DiskLost)
+        super()._on_halt(host, halt)
+
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
+        if type(effect) is not SendTo:
+            super()._observe(now, host, effect)
+        elif type(effect.message) is RaftPacket:
+            message = effect.message.message
+            if type(message) is StartReply and message.latest:
+                self._reminded[host.name, effect.node_id] = None
+            elif self._is_refused and host.node_id == self._old_node and _is_vote(message):
+                self._violate("refusals last", f"{host.name} votes with a disk that was refused")
+
+    # -- full disks
+
+    def _full_disk(self, rng: Rng) -> Steps:
+        """Fill a voter's disk while there is a spare, which must get its vote."""
+        host = rng.choice(self._voters())
+        self._world.noted("disks filled", host.name)
+        host.disk.is_full = True
+        yield from until(lambda: not host.disk.is_full or _has_disk_error(host))
+        yield from self._pause(FULL_DISK_S, lambda: not self._may_vote(host))
+        if self._is_calm and host.disk.is_full and self._may_vote(host):
+            self._violate("only working replicas vote", f"{host.name} votes with a full disk")
+        host.disk.is_full = False
+
+    # -- stray swarms
+
+    def _stray_swarm(self, rng: Rng) -> Steps:
+        """Let DNS list only a new replica to that replica, so that it founds a second swarm. If a
+        client has written to that swarm, the operator removes it once it has been reported."""
+        world, host = self._world, self._add_replica()
+        self._misled_until[host.name] = world.now + STALE_ANSWER_S
+        yield from self._pause(
+            STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
+        )
+        if not host.is_stray:
+            return
+        if rng.chance(0.5):
+            world.request(host, CreateObject("Stray", "stray", b"{}"), lambda value, error: None)
+        silent_s = 0.0
+        while host.is_stray:
+            yield
+            is_undisturbed = not world.network.is_cut and all(h.is_up for h in world.hosts.values())
+            silent_s = silent_s + POLL_S if is_undisturbed else 0.0
+            if silent_s > SILENCE_MAX_S:
+                self._violate("two swarms", f"{host.name} serves a second swarm in silence")
+                world.wipe(host)
+
+    def _resolve(self, host: SimulatedHost) -> list[str]:
+        is_misled = self._world.now < self._misled_until.get(host.name, 0.0)
+        return [host.addr] if is_misled else super()._resolve(host)
+
+    def _found(self, host: SimulatedHost) -> None:
+        if host.name not in self._misled_until:
+            super()._found(host)
+            return
+        self._world.noted("stray swarms", host.name)
+        host.is_stray = True
+        self._world.found(host)
+
+    def _has_data(self) -> bool:
+        machines = [host.machine for host in self._world.managers()]
+        return all(machine is not None and machine.store.count("resource") for machine in machines)
+
+    # -- forced recoveries
+
+    def _forced_recovery(self, rng: Rng) -> Steps:
+        """Lose half of the voters or more for good, and recover from any remaining replica, which
+        may have been cut off for a while. Then replace the lost replicas."""
+        world, count = self._world, len(self._world.hosts)
+        survivor = rng.choice(self._shuffled(rng))
+        if rng.chance(0.5):
+            world.network.partition([survivor.name], [n for n in world.hosts if n != survivor.name])
+            yield from self._pause(rng.uniform(0.5, 3.0))
+            world.network.heal()
+        voters = self._voters()
+        lost = [host for host in voters if host is not survivor][: len(voters) // 2 + 1]
+        if not (_is_manager(survivor) and lost):
+            return
+        for host in lost:
+            self._delete(host)
+        yield from self._pause(rng.uniform(0.5, 3.0))
+        yield from until(lambda: _is_manager(survivor) and not survivor.disk.is_full)
+        world.noted("forced recoveries", survivor.name)
+        world.force_new_cluster(survivor)
+        while len(world.hosts) < count:
+            self._add_replica()
+
+
+def _is_vote(message: object) -> bool:
+    """Return whether a message asks for a vote or gives one. A pre-vote binds nobody."""
+    if type(message) is VoteReply:
+        return message.granted and not message.pre
+    return type(message) is VoteRequest and not message.pre
+
+
+def _is_manager(host: SimulatedHost) -> bool:
+    return host.machine is not None and host.machine.manager is not None
+
+
+def _has_disk_error(host: SimulatedHost) -> bool:
+    manager = host.machine.manager if host.machine is not None else None
+    return manager is not None and bool(manager.disk_error)
