@@ -117,6 +117,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "testing": None,
     "cli": None,
     "__main__": {"cli"},
+    "pyinstaller": {"PyInstaller"},
     # read by type checkers only; the test of the public names checks these imports
     "__init__": None,
 }

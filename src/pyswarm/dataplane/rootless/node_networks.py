@@ -81,7 +81,7 @@ class NodeNetworks(overlay.TaskNetworks):
             async with super().running(executor):
                 yield
             return
-        self.is_on, self.space = True, UserNamespace()
+        self.is_on, self.space = True, UserNamespace(getattr(executor, "python", None))
         try:
             yield
         finally:

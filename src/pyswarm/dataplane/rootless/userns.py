@@ -23,7 +23,9 @@ from contextlib import suppress
 from functools import cache
 from threading import Lock
 
+from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.interpreter import Interpreter, find_interpreter, host_environment
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.programs import run_program, source
 from pyswarm.ipam import Subnet
@@ -148,7 +150,7 @@ def hiding_script(port: int) -> str:
 
 
 def _env() -> dict[str, str]:
-    return {**os.environ, "PATH": os.environ.get("PATH", os.defpath) + SYSTEM_DIRECTORIES}
+    return {**host_environment(), "PATH": os.environ.get("PATH", os.defpath) + SYSTEM_DIRECTORIES}
 
 
 def _find_program(program: str) -> str:
@@ -196,7 +198,8 @@ def _refusal(output: str) -> str:
 class UserNamespace:
     """The user namespace, its router and its processes, which start when they are first needed."""
 
-    def __init__(self) -> None:
+    def __init__(self, python: str | None = None) -> None:
+        self._python = python  # the executor's interpreter, for a program that has none of its own
         self.owner: int = -1  # a descriptor of the user namespace
         # a descriptor of an earlier node's user namespace, if tasks survived in it
         self._former: list[int] = []
@@ -342,17 +345,26 @@ class UserNamespace:
             os.close(self.owner)
             self.owner = -1
 
+    def _interpreter(self) -> Interpreter:
+        with suppress(FailedPrecondition):
+            return find_interpreter()
+        try:
+            return find_interpreter(self._python)
+        except FailedPrecondition as error:
+            raise OSError(f"{error.message}; {error.hint}") from None
+
     def _start_keeper(self) -> None:
+        python = self._interpreter()
         pairs = [fork.socket_pair(socket.SOCK_SEQPACKET) for _ in range(2)]
         program = source("pyswarm.dataplane.rootless.keeper")
-        command = [sys.executable, "-I", "-S", "-c", program, *map(str, self._former)]
+        command = python.helper_command("-c", program, *map(str, self._former))
         keeper = subprocess.Popen(
             command if self._former else [*UNSHARE_COMMAND, *command],
             pass_fds=self._former,
             stdin=pairs[0][1].fileno(),
             stdout=pairs[1][1].fileno(),
             stderr=subprocess.DEVNULL,
-            env=_env(),
+            env=python.environment({"PATH": _env()["PATH"]}),
             start_new_session=True,
         )
         self._processes.append(keeper)

@@ -16,7 +16,6 @@ from __future__ import annotations
 import logging
 import os
 import platform
-import shutil
 import socket
 import sys
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
@@ -58,7 +57,7 @@ from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import Execution
 from pyswarm.executors.process.launcher import Launcher
 from pyswarm.executors.process.logfiles import LogReader
-from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer, with_import_path
+from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer, as_function
 from pyswarm.executors.process.supervised import Launch, SupervisedTask, exhaustion_is_temporary
 from pyswarm.executors.process.survivors import RunningTask, find_survivors
 from pyswarm.executors.process.task import ProcessTask
@@ -67,7 +66,8 @@ from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.ioutil.paths import absolute_path, checked_path
+from pyswarm.ioutil.interpreter import checked_python, find_interpreter
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.process_table import descendants, usage_below
 from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.ioutil.signals import stop_signal
@@ -104,6 +104,9 @@ class ProcessExecutor(Recreatable):
     services may use (see :class:`Image`). The other arguments describe the node; by default they
     are the host's own values.
 
+    ``python`` names the interpreter that supervises tasks and runs functions. The default is the
+    one of this process, which a frozen application does not have.
+
     Tasks cannot see the node's keys and sockets or the files of other tasks, unless they mount
     them. ``isolate=False`` turns this off, for example for tasks that call ``sudo``.
 
@@ -139,12 +142,10 @@ class ProcessExecutor(Recreatable):
         limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
         limits.sweep()
         self._tasks: dict[str, ProcessTask] = {}
-        if python and os.sep in os.fspath(python):  # a bare name is looked up in PATH
-            python = str(absolute_path(python, "python"))
-        self._python = python or sys.executable or shutil.which("python3") or "python3"
-        self._is_own_python = not python
+        self.python: str | None = checked_python(python)
+        """The interpreter that was named, or None for the one of this process."""
         self._preparer = Preparer(
-            *(self._directories, self._images, limits, self._python),
+            *(self._directories, self._images, limits, self.python),
             confined=self._confined,
             isolate=isolate,
             live_restore=live_restore,
@@ -153,7 +154,7 @@ class ProcessExecutor(Recreatable):
         self._adopted: dict[str, AdoptedTask] = {}
         self._unstarted: set[str] = set()  # prepared by an earlier node, which never started them
         self._has_searched = False
-        self._launcher = Launcher(self._python)
+        self._launcher = Launcher(self.python)
         self._files = DedicatedThread("pyswarm files")
         # Deleting waits for the disk, and must not delay the start of other tasks.
         self._removals = DedicatedThread("pyswarm removals")
@@ -309,9 +310,12 @@ class ProcessExecutor(Recreatable):
             task = on_host(task) if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image, NOT_A_CONTAINER)
             argv = command_line(image, task)
+            try:
+                python = find_interpreter(self.python)
+            except FailedPrecondition as error:  # another node may have one
+                raise TaskRejected(f"{error.message}; {error.hint}") from None
             if argv[: len(RUNNER)] == RUNNER:
-                argv = (self._python, *argv[1:])
-                task = with_import_path(task) if self._is_own_python else task
+                task, argv = as_function(task, python, argv[len(RUNNER) :])
             reject_unsupported(task.container, FIELD_SUPPORT, confined=self._confined)
             check_directory(task.container.dir)
             try:

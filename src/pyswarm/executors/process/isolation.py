@@ -22,6 +22,7 @@ from pathlib import Path
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import effective as effective_capabilities
+from pyswarm.ioutil.interpreter import KEYWORD_HINT, Interpreter
 from pyswarm.ioutil.programs import source
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -62,7 +63,7 @@ class Method(enum.StrEnum):
 
 
 @cache
-def find_method(python: str, uid: int, is_privileged: bool) -> Method:
+def find_method(python: Interpreter, uid: int, is_privileged: bool) -> Method:
     """Return the best method that works for this user, and warn once if it is incomplete. Blocks.
 
     ``is_privileged`` says whether the node may create namespaces.
@@ -93,14 +94,27 @@ def find_method(python: str, uid: int, is_privileged: bool) -> Method:
     return Method.NONE
 
 
-def _is_usable(python: str, method: Method) -> bool:
+def _is_usable(python: Interpreter, method: Method) -> bool:
     """Try a method in a new process: a security module may allow a namespace but no mount in it."""
     program = f"{source('pyswarm.executors.process.sandbox')}\nprobe({method.value!r})"
+    return run_helper(python, program)
+
+
+def run_helper(python: Interpreter, program: str) -> bool:
+    """Run a program that prints "yes" or "no". Raises ``TaskFailed`` if the interpreter fails."""
     done = subprocess.run(
-        [python, "-I", "-S", "-"], input=program.encode(), capture_output=True, cwd="/", env={}
+        python.helper_command("-"),
+        input=program.encode(),
+        capture_output=True,
+        cwd="/",
+        env=python.environment(),
     )
     if done.stdout not in (b"yes\n", b"no\n"):  # an exit code is lost if SIGCHLD is ignored
-        raise TaskFailed(f"starting container failed: the interpreter {python} does not run")
+        cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "no output"
+        raise TaskFailed(
+            f"starting container failed: the interpreter {python.path} does not run ({cause}); "
+            + KEYWORD_HINT
+        )
     return done.stdout == b"yes\n"
 
 

@@ -16,13 +16,16 @@ import socket
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
+from pyswarm.executors.process.isolation import run_helper
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.fork import no_fork
+from pyswarm.ioutil.interpreter import Interpreter, find_interpreter
 from pyswarm.ioutil.open_files import restore_limit
-from pyswarm.ioutil.programs import source
+from pyswarm.ioutil.programs import ReapedProcess, source
 from pyswarm.ioutil.thread import DedicatedThread
 
 ZYGOTE = "pyswarm.executors.process.zygote"
@@ -51,17 +54,19 @@ class ZygoteGone(OSError):
 class ZygoteClient:
     """One zygote process. Methods block for a few milliseconds."""
 
-    def __init__(self, python: str) -> None:
+    def __init__(self, python: Interpreter) -> None:
+        command = python.helper_command("-c", source(ZYGOTE), str(os.getpid()))
+        start = partial(ReapedProcess, python) if os.getpid() == 1 else subprocess.Popen
         ours, theirs = fork.socket_pair()
         try:
             with theirs, no_fork:
-                self._process = subprocess.Popen(
-                    [python, "-I", "-S", "-c", source(ZYGOTE), str(os.getpid())],
+                self._process = start(
+                    command,
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     cwd="/",
-                    env={},
+                    env=python.environment(),
                 )
         except BaseException:
             ours.close()
@@ -127,9 +132,9 @@ class ZygoteClient:
 
 
 class Launcher:
-    """Starts supervisors. ``python`` is their interpreter."""
+    """Starts supervisors. ``python`` is their interpreter, if the user has named one."""
 
-    def __init__(self, python: str) -> None:
+    def __init__(self, python: str | None) -> None:
         self._python = python
         self._zygote: ZygoteClient | None = None
         self._idle: list[tuple[ZygoteClient, int, socket.socket]] = []
@@ -170,12 +175,13 @@ class Launcher:
             _discard(zygote, pid, connection)
         for _ in range(ATTEMPTS):
             if self._zygote is None:
-                self._zygote = ZygoteClient(self._python)
+                self._zygote = ZygoteClient(find_interpreter(self._python))
             try:
                 return self._zygote, *self._zygote.start(frame, mount_fds)
             except ZygoteGone:
                 self._zygote.close()
                 self._zygote = None
+        run_helper(find_interpreter(self._python), "print('yes')")  # it raises if that is the cause
         raise TaskFailed("starting container failed: its supervisor was killed")
 
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import os
 import resource
-import site
 import sys
-import sysconfig
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -33,6 +31,7 @@ from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.survivors import make_survivable
 from pyswarm.executors.process.task import ProcessTask
 from pyswarm.ioutil.capabilities import capability_numbers
+from pyswarm.ioutil.interpreter import Interpreter, find_interpreter, import_path
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.temporary import PREFIX
 from pyswarm.model.engine import Command, Image
@@ -50,7 +49,7 @@ class Preparer:
     _directories: Directories
     _images: Mapping[str, Image]
     limits: Cgroups
-    _python: str
+    _python: str | None
     _confined: bool
     _isolate: bool
     _live_restore: bool
@@ -141,7 +140,7 @@ class Preparer:
     def _method(self) -> Method:
         if not self._isolate:
             return Method.NONE
-        return find_method(self._python, os.geteuid(), self._confined)
+        return find_method(find_interpreter(self._python), os.geteuid(), self._confined)
 
     def final_launch(self, task: ProcessTask) -> Launch:
         """Return the launch with the paths to hide at this moment."""
@@ -228,18 +227,23 @@ class Preparer:
         )
 
 
-def with_import_path(task: TaskContext) -> TaskContext:
-    """Return the task with this process's ``sys.path`` at the end of its ``PYTHONPATH``.
+def as_function(
+    task: TaskContext, python: Interpreter, arguments: Sequence[str]
+) -> tuple[TaskContext, tuple[str, ...]]:
+    """Return the task and the command that start :mod:`pyswarm.runner` with these arguments.
 
-    The interpreter's own directories are left out. It finds them anyway, and they would break
-    another Python version that the task starts.
+    The function imports from the task's directory and ``PYTHONPATH``, and then as the node does.
     """
-    interpreter_paths = (sysconfig.get_path("stdlib"), *site.getsitepackages())
-    paths = [
-        os.path.abspath(path) for path in sys.path if not str(path).startswith(interpreter_paths)
-    ]
-    joined = os.pathsep.join(filter(None, (task.env.get("PYTHONPATH"), *paths)))
-    return attrs.evolve(task, env={**task.env, "PYTHONPATH": joined})
+    own_path = [entry for entry in task.env.get("PYTHONPATH", "").split(os.pathsep) if entry]
+    program = (
+        f"{python.import_path_code(import_path())}; import os; "
+        f"sys.path[:0] = map(os.path.abspath, {['', *own_path]!a}); "
+        "from pyswarm.runner.__main__ import main; sys.exit(main(*sys.argv[1:3]))"
+    )
+    env = python.environment(task.env)
+    if leading := python.leading_path():  # for start-up code, and for a Python that the task starts
+        env["PYTHONPATH"] = os.pathsep.join([*own_path, *leading])
+    return attrs.evolve(task, env=env), tuple(python.application_command(program, *arguments))
 
 
 def limits_of(task: TaskContext) -> ResourceRequirements:

@@ -121,7 +121,7 @@ def main(parent: int) -> None:
     reset_inherited_settings()
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:
+    if parent not in (os.getppid(), 1):  # PID 1 starts it below a reaper, and ends it by ending
         os._exit(1)
     zygote = Zygote(socket.socket(fileno=0))
     gc.collect()

@@ -7,7 +7,6 @@ pickled by name, so the child must be able to import them; other objects are cop
 from __future__ import annotations
 
 import io
-import os
 import pickle
 import sys
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.interpreter import import_path
 from pyswarm.ioutil.recreatable import Recreatable
 
 IMPORTABLE = (
@@ -58,7 +58,7 @@ def pack(arguments: Mapping[str, Any]) -> tuple[dict[str, bytes], list[str]]:
     Raises ``InvalidArgument`` for an argument that another process could not rebuild.
     """
     packed = {}
-    path = [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str | os.PathLike)]
+    path = import_path()
     for name, value in arguments.items():
         try:
             _Pickler(data := io.BytesIO(), path).dump(value)

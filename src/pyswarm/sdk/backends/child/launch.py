@@ -14,21 +14,20 @@ import subprocess
 import sys
 import threading
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import trio
 
 from pyswarm.control.meeting import LOCK
-from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.interpreter import Interpreter, host_environment
+from pyswarm.ioutil.programs import ReapedProcess
 from pyswarm.sdk.backends.child.description import NodeLaunch
 from pyswarm.sdk.backends.child.methods import OUTPUT
 
 MODULE = "pyswarm.daemon.child"
-PROGRAM = (
-    "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
-    f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"
-)
+PROGRAM = f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"
 EXIT_POLL_S = 0.01
 OUTPUT_CHARACTERS_MAX = 2000  # how much of a crashed process's output an error quotes
 
@@ -39,7 +38,7 @@ class ChildProcess:
     """A child process that runs a node."""
 
     def __init__(
-        self, process: subprocess.Popen[bytes], stdin: socket.socket, output: Path
+        self, process: subprocess.Popen[bytes] | ReapedProcess, stdin: socket.socket, output: Path
     ) -> None:
         self._process = process
         self._stdin = trio.SocketStream(fork.close_on_fork(trio.socket.from_stdlib_socket(stdin)))
@@ -49,9 +48,14 @@ class ChildProcess:
         self._reaper.start()
 
     @classmethod
-    def start(cls, directory: Path, cwd: str) -> ChildProcess | None:
+    def start(
+        cls, python: Interpreter, module_path: list[str], directory: Path, cwd: str
+    ) -> ChildProcess | None:
         """Start a process that inherits the directory's lock. Returns None if another process holds
         that lock. Raises ``OSError``."""
+        program = f"{python.import_path_code(module_path)}; {PROGRAM}"
+        is_below_init = os.getpid() == 1 or server_pid() == 1
+        start = partial(ReapedProcess, python) if is_below_init else subprocess.Popen
         with fork.no_fork, ExitStack() as inherited:
             lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
             inherited.callback(os.close, lock)
@@ -67,8 +71,9 @@ class ChildProcess:
             ours, theirs = fork.socket_pair()
             inherited.enter_context(theirs)
             try:
-                process = subprocess.Popen(
-                    [_interpreter(), "-P", "-c", PROGRAM, str(lock)],
+                process = start(
+                    python.application_command(program, str(lock)),
+                    env=host_environment(),
                     stdin=theirs.fileno(),
                     stdout=output,
                     stderr=output,
@@ -81,10 +86,10 @@ class ChildProcess:
                 raise
         return cls(process, ours, directory / OUTPUT)
 
-    async def send(self, module_path: list[str], launch: NodeLaunch) -> None:
-        """Tell the process where to find modules, and what to run."""
+    async def send(self, launch: NodeLaunch) -> None:
+        """Tell the process what to run."""
         with suppress(trio.BrokenResourceError):  # it has died, which `has_exited` shows
-            await self._stdin.send_all(pickle.dumps(module_path) + pickle.dumps(launch))
+            await self._stdin.send_all(pickle.dumps(launch))
 
     @property
     def pid(self) -> int:
@@ -117,18 +122,6 @@ class ChildProcess:
             output = self._output.read_text("utf-8", "replace")[-OUTPUT_CHARACTERS_MAX:].strip()
         status = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
         return f"{status}: {output}" if output else status
-
-
-def _interpreter() -> str:
-    """Return the path of this Python. In a host such as uWSGI, ``sys.executable`` is the host."""
-    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    for path in (Path(sys.executable or ""), Path(sys.prefix, "bin", version)):
-        if path.name.lower().startswith(("python", "pypy")) and os.access(path, os.X_OK):
-            return str(path)
-    raise FailedPrecondition(
-        f"own_process=True needs a Python interpreter, but this program is {sys.executable!r}",
-        hint="set sys.executable to the interpreter, or run the node in this process",
-    )
 
 
 def server_pid() -> int:

@@ -33,6 +33,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.interpreter import KEYWORD_HINT, checked_python, find_interpreter
 from pyswarm.ioutil.loops import AsyncioLoop, is_unattended, user_loop
 from pyswarm.ioutil.observe import SafeObserver, log_event, logger
 from pyswarm.ioutil.paths import checked_path, make_directory
@@ -81,6 +82,7 @@ class ProcessSupervisor:
     def __init__(self, constructor: str, arguments: Mapping[str, Any], *, shared: bool) -> None:
         options = dict(arguments)
         options.pop("own_thread", None)
+        self._python = checked_python(options.pop("python", None))
         self._name: str = options.get("name") or "node"
         observer = options.pop("observer", None)
         self._observer = None if observer is None else SafeObserver(observer, self._name)
@@ -207,9 +209,17 @@ class ProcessSupervisor:
     async def _run_once(self, path: str) -> bool:
         """Start a process unless one is running, and monitor it until it ends. Return whether a
         process that this client started has died. Raises the error with which the node ended."""
+        python = find_interpreter(self._python)
         try:
-            child = self._child = ChildProcess.start(self._directory, self._cwd)
+            child = self._child = ChildProcess.start(
+                python, self._module_path, self._directory, self._cwd
+            )
         except OSError as problem:
+            if problem.filename == python.path:
+                raise FailedPrecondition(
+                    f"the interpreter {python.path} cannot be started: {problem.strerror}",
+                    hint=KEYWORD_HINT,
+                ) from None
             raise _start_error(problem) from None
         if child is None:
             was_connected, error = await self._attach(path)
@@ -220,7 +230,7 @@ class ProcessSupervisor:
                 log_event(self._name, "process.ended", "warning", {})
             return False
         try:
-            await child.send(self._module_path, self._launch())
+            await child.send(self._launch())
             while True:  # the process listens only once its imports have finished
                 _, error = await self._attach(path)
                 if error is not None or self._is_leaving or child.has_exited:
@@ -235,7 +245,8 @@ class ProcessSupervisor:
         if self._is_leaving:
             return False
         if not self._is_in_service:
-            raise Unavailable(f"the node's process {child.describe_exit()}")
+            hint = "" if python.is_own else f"check that {python.path} has pyswarm installed"
+            raise Unavailable(f"the node's process {child.describe_exit()}", hint=hint)
         fields = {"pid": child.pid, "reason": child.describe_exit()}
         log_event(self._name, "process.ended", "warning", fields)
         return True

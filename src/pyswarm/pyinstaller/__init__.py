@@ -1,0 +1,1 @@
+"""Internal: the hook that tells PyInstaller what to bundle. An entry point leads it here."""

@@ -1,0 +1,20 @@
+"""Bundles what PyInstaller's analysis cannot see: the modules that are imported on first use, the
+dashboard's files, and the source code of the programs that run in another Python."""
+
+import os
+
+from PyInstaller.utils.hooks import collect_data_files
+
+# These would bring in pytest, Hypothesis and click. They are bundled if the application uses them.
+_FOR_DEVELOPMENT = ("pyswarm/testing", "pyswarm/cli", "pyswarm/pyinstaller")
+
+datas = collect_data_files("pyswarm", include_py_files=True, excludes=["**/*.pyi", "**/*.md"])
+hiddenimports = [
+    f"{folder}/{os.path.basename(file)}".removesuffix(".py")
+    .removesuffix("/__init__")
+    .replace("/", ".")
+    for file, folder in datas
+    if file.endswith(".py")
+    and not file.endswith("__main__.py")
+    and not folder.startswith(_FOR_DEVELOPMENT)
+]
