@@ -14,6 +14,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
+import operator
 import sys
 import types
 import typing
@@ -28,7 +29,6 @@ from functools import cached_property, lru_cache
 from pathlib import Path, PurePath, PurePosixPath
 from typing import Any, Literal, Protocol, get_args, get_origin
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 import attrs
 
@@ -42,7 +42,14 @@ from pyswarm.model.round_trip import (
     is_record,
 )
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
-from pyswarm.model.type_tags import Tagged, split_tags, untag
+from pyswarm.model.type_tags import (
+    Tagged,
+    class_name,
+    split_tags,
+    untag,
+    with_detail,
+    with_detail_tag,
+)
 
 Format = Literal["json", "msgpack"]
 """MessagePack has bytes and keys of any primitive type. In JSON, both become strings."""
@@ -188,8 +195,6 @@ _ALSO_ACCEPTED: dict[type, tuple[type, ...]] = {
 }
 """The built-in classes that type checkers accept in place of each key."""
 
-_ZONE_TAG = "datetime in "
-
 
 class _Scalar:
     def __init__(self, cls: type, base: type, format: Format) -> None:
@@ -211,25 +216,21 @@ class _Scalar:
         data = self._form.write(value)
         if self._format == "json" and type(data) is str and not data.isascii():
             data.encode()  # refuses lone surrogates
-        if type(value) is datetime and isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
-            return Tagged(_ZONE_TAG + value.tzinfo.key, data)
-        return data
+        return with_detail_tag(value, data) if isinstance(value, datetime | time) else data
 
     def read(self, data: Any) -> Any:
         if type(data) is self._cls and self._cls in self._form.classes:
             return data
         tag, data = untag(data)
-        if tag.startswith(_ZONE_TAG) and self._cls in (date, datetime):
-            zone = ZoneInfo(tag.removeprefix(_ZONE_TAG))
-            return datetime.fromisoformat(data).astimezone(zone)
-        if tag in self._others:
-            return _converter(self._others[tag], self._format).read(data)
+        if other := self._others.get(class_name(tag)):
+            return with_detail(_converter(other, self._format).read(data), tag)
         if type(data) not in self._form.classes:
             raise ConversionError(f"expected {self._name}, not {type(data).__name__}")
         try:
-            return data if type(data) is self._cls else self._form.read(self._cls, data)
+            value = data if type(data) is self._cls else self._form.read(self._cls, data)
         except (ValueError, ArithmeticError):
             raise ConversionError(f"this is not a valid {self._name}") from None
+        return with_detail(value, tag) if tag else value
 
 
 class _Choice:
@@ -313,7 +314,7 @@ class _Collection:
         ]
         if isinstance(value, set | frozenset) and self._format == "json":
             data.sort(key=lambda item: dumps(_plain(item)))  # equal sets must have equal JSON
-        return _tagged_unless(self._cls, value, data)
+        return _tagged_unless(self._cls, value, with_detail_tag(value, data))
 
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
@@ -322,7 +323,8 @@ class _Collection:
             call_at_step(f"[{i}]", converter.read, item)
             for i, (converter, item) in self._paired(data)
         ]
-        return _class_named(tag, _COLLECTIONS, self._cls)(items)
+        value = _class_named(class_name(tag), _COLLECTIONS, self._cls)(items)
+        return with_detail(value, tag) if tag else value
 
 
 class _NamedTuple(_Collection):
@@ -366,11 +368,6 @@ def _in_tagged_order(tag: str, data: dict[Any, Any]) -> dict[Any, Any]:
     return {key: data[key] for key in ordered} | data
 
 
-def _class_name(tag: str) -> str:
-    """Return the class name in a tag, without details that follow it, such as a time zone."""
-    return tag.partition(" ")[0]
-
-
 class _Mapping:
     def __init__(self, hint: Any, format: Format) -> None:
         cls = get_origin(hint) or hint
@@ -386,6 +383,12 @@ class _Mapping:
     def _values(self) -> _Converter:
         return _converter(self._hints[1], self._format)
 
+    @cached_property
+    def _factory(self) -> type | None:
+        """The factory of a defaultdict whose tag names none: the class of its values."""
+        cls = get_origin(self._hints[1]) or self._hints[1]
+        return cls if isinstance(cls, type) and cls not in (Any, types.UnionType) else None
+
     def write(self, value: Any) -> Any:
         _expect(value, Mapping, self._cls.__name__)
         data = {
@@ -398,6 +401,8 @@ class _Mapping:
             raise ConversionError("two keys would be stored as the same string")
         if self._format == "json" and type(value) is OrderedDict and data:
             return _with_order_tag(data)
+        if type(value) is defaultdict and value.default_factory is not self._factory:
+            data = with_detail_tag(value, data)
         return _tagged_unless(self._cls, value, data)
 
     def _write_key(self, key: Any) -> Any:
@@ -421,11 +426,9 @@ class _Mapping:
             items[call_at_step(step, self._read_key, key)] = call_at_step(
                 step, self._values.read, item
             )
-        cls = _class_named(_class_name(tag), _MAPPINGS, self._cls)
+        cls = _class_named(class_name(tag), _MAPPINGS, self._cls)
         if cls is defaultdict:
-            factory = get_origin(self._hints[1]) or self._hints[1]
-            is_class = isinstance(factory, type) and factory not in (Any, types.UnionType)
-            return defaultdict(factory if is_class else None, items)
+            return with_detail(defaultdict(self._factory, items), tag)
         return items if cls is dict else cls(items)
 
     def _read_key(self, key: Any) -> Any:
@@ -545,7 +548,7 @@ class _Model:
         _expect(value, self._cls, self._cls.__name__)
         options = {"round_trip": True, "by_alias": not self._options, "warnings": False}
         try:
-            return _with_sorted_sets(value, value.model_dump(mode="json", **options))
+            return _completed(value, value.model_dump(mode="json", **options))
         except ValueError:  # Pydantic does not say which field it could not convert
             for name in self._cls.model_fields:
                 call_at_step(
@@ -555,7 +558,8 @@ class _Model:
 
     def read(self, data: Any) -> Any:
         try:
-            return self._cls.model_validate_json(dumps(_plain(data)), **self._options)
+            plain, tags = split_tags(data)
+            model = self._cls.model_validate_json(dumps(plain), **self._options)
         except ValueError as error:
             if not hasattr(error, "errors"):
                 raise
@@ -564,6 +568,7 @@ class _Model:
             first = error.errors()[0]  # the text of the whole error would show the input
             steps = [f"[{step}]" if type(step) is int else f".{step}" for step in first["loc"]]
             raise ConversionError(first["msg"], "".join(steps)) from None
+        return _with_details(model, data) if tags else model
 
     def _read_fields(self, data: Any) -> Any:
         """Read data that Pydantic writes but cannot read back, such as enum keys with numeric
@@ -576,18 +581,42 @@ class _Model:
         return self._cls.model_validate(fields, **self._options)
 
 
-def _with_sorted_sets(value: Any, data: Any) -> Any:
-    """Sort the lists in ``data`` that Pydantic made from sets."""
+def _completed(value: Any, data: Any) -> Any:
+    """Sort the lists in ``data`` that Pydantic made from sets, and tag the details that its JSON
+    lacks."""
     if getattr(value, "__pydantic_root_model__", False):
-        return _with_sorted_sets(value.root, data)
+        return _completed(value.root, data)
     if type(data) is dict and is_record(type(value)):
-        return {key: _with_sorted_sets(getattr(value, key, None), data[key]) for key in data}
+        return {key: _completed(getattr(value, key, None), data[key]) for key in data}
     if type(data) is dict and isinstance(value, Mapping) and len(value) == len(data):
-        return dict(zip(data, map(_with_sorted_sets, value.values(), data.values()), strict=True))
-    if type(data) is list and isinstance(value, _COLLECTIONS) and len(value) == len(data):
-        items = list(map(_with_sorted_sets, value, data))
-        return sorted(items, key=dumps) if isinstance(value, set | frozenset) else items
-    return data
+        data = dict(zip(data, map(_completed, value.values(), data.values()), strict=True))
+    elif type(data) is list and isinstance(value, _COLLECTIONS) and len(value) == len(data):
+        data = list(map(_completed, value, data))
+        if isinstance(value, set | frozenset):
+            data.sort(key=lambda item: dumps(_plain(item)))
+    return with_detail_tag(value, data)
+
+
+def _with_details(value: Any, tagged: Any) -> Any:
+    """Apply the tags of :func:`_completed` to a value that Pydantic has just built, and that can
+    therefore be changed in place."""
+    tag, data = untag(tagged)
+    if getattr(value, "__pydantic_root_model__", False):
+        object.__setattr__(value, "root", _with_details(value.root, tagged))
+        return value
+    if type(data) is dict and is_record(type(value)):
+        for key, item in data.items():
+            field = getattr(value, key, None)
+            if (restored := _with_details(field, item)) is not field:
+                object.__setattr__(value, key, restored)
+    elif type(data) is dict and isinstance(value, dict) and len(value) == len(data):
+        for key, stored_key in zip(list(value), _sorted_keys(data), strict=True):
+            value[key] = _with_details(value[key], data[stored_key])
+    elif type(data) is list and isinstance(value, list | tuple | deque) and len(value) == len(data):
+        items = list(map(_with_details, value, data))
+        if any(map(operator.is_not, items, value)):
+            value = getattr(value, "_make", type(value))(items)
+    return with_detail(value, tag)
 
 
 # -- hints that admit several classes
@@ -622,7 +651,7 @@ class _Untyped:
         if type(data) is int or type(data) is str:
             return data
         tag, plain = untag(data)
-        cls = _BUILT_IN.get(_class_name(tag), type(plain))
+        cls = _BUILT_IN.get(class_name(tag), type(plain))
         if cls is type(plain) and cls not in (list, dict):
             return plain
         if cls not in _BUILT_IN.values():
@@ -716,9 +745,9 @@ def _name_of(hint: Any) -> str:
 
 def _union_rank(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int, int]:
     """Rank a member of a union for some data. The lowest is tried first."""
-    if tag and _name_of(cls) == _class_name(tag):
+    if tag and _name_of(cls) == class_name(tag):
         return 0, 0
-    if tag and isinstance(cls, type) and issubclass(_BUILT_IN.get(_class_name(tag), object), cls):
+    if tag and isinstance(cls, type) and issubclass(_BUILT_IN.get(class_name(tag), object), cls):
         return 1, 0
     if type(data) is dict and (isinstance(member, _Record) or is_model(cls)):
         names = (

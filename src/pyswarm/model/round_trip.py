@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
+from datetime import datetime, time
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, cast
@@ -70,6 +71,7 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
         raise ConversionError(f"this {cls.__name__} would be read back as {type(back).__name__}")
     if cls in _PRIMITIVES and value == back:
         return
+    _check_details(value, back)
     if (names := _field_names(cast("type", cls))) is not None:
         for name in names:
             call_at_step(
@@ -104,6 +106,30 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
             raise ConversionError("the order of the keys would be lost")
     elif not (repr(value) == repr(back) if isinstance(value, float | Decimal) else value == back):
         raise ConversionError(f"this {cls.__name__} would be read back with a different value")
+
+
+def _check_details(value: Any, back: Any) -> None:
+    """Compare what changes the behaviour of a value, although ``==`` ignores it."""
+    if isinstance(value, datetime | time) and _zone(value) != _zone(back):
+        raise ConversionError(
+            f"this {type(value).__name__} would lose its time zone; use a ZoneInfo or a fixed "
+            "offset"
+        )
+    if isinstance(value, deque) and value.maxlen != back.maxlen:
+        raise ConversionError("this deque would lose its maxlen")
+    if isinstance(value, defaultdict) and value.default_factory is not back.default_factory:
+        raise ConversionError(
+            "this defaultdict would get another default; convert it to a dict, or use a built-in "
+            "class such as list as its factory"
+        )
+
+
+def _zone(value: datetime | time) -> object:
+    """Return the offset of a fixed time zone, and otherwise the zone's name or the zone."""
+    zone = value.tzinfo
+    if zone is not None and (offset := zone.utcoffset(None)) is not None:
+        return offset
+    return getattr(zone, "key", None) or zone
 
 
 _PRIMITIVES = frozenset({str, int, bool, bytes, type(None)})

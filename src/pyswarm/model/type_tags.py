@@ -11,9 +11,13 @@ makes the reader import anything.
 
 from __future__ import annotations
 
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator
+from datetime import datetime, time
+from decimal import Decimal
 from itertools import count
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import attrs
 
@@ -32,6 +36,58 @@ class Tagged:
 def untag(data: Any) -> tuple[str, Any]:
     """Return the tag, which is empty if there is none, and the data."""
     return (data.tag, data.data) if type(data) is Tagged else ("", data)
+
+
+def class_name(tag: str) -> str:
+    """Return the class name in a tag, without the detail that may follow it."""
+    return tag.partition(" ")[0]
+
+
+_FACTORIES = (
+    int,
+    float,
+    bool,
+    str,
+    bytes,
+    list,
+    tuple,
+    set,
+    frozenset,
+    dict,
+    deque,
+    Counter,
+    OrderedDict,
+    Decimal,
+)
+_FACTORIES_BY_NAME = {"None": None} | {factory.__name__: factory for factory in _FACTORIES}
+
+
+def with_detail_tag(value: object, data: Any) -> Any:
+    """Tag ``data`` with what it lacks of ``value``: a named time zone, the bound of a deque, or the
+    built-in factory of a defaultdict. Other data is returned unchanged."""
+    tag = ""
+    if isinstance(value, datetime | time):
+        if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
+            tag = f"{'time' if isinstance(value, time) else 'datetime'} in {value.tzinfo.key}"
+    elif type(value) is deque and value.maxlen is not None:
+        tag = f"deque {value.maxlen}"
+    elif type(value) is defaultdict and value.default_factory in _FACTORIES_BY_NAME.values():
+        tag = f"defaultdict {getattr(value.default_factory, '__name__', None)}"
+    return Tagged(tag, data) if tag else data
+
+
+def with_detail(value: Any, tag: str) -> Any:
+    """Give a value that was just read the detail that :func:`with_detail_tag` recorded."""
+    match tag.split(" "), value:
+        case ["datetime", "in", zone], datetime():
+            return value.astimezone(ZoneInfo(zone))
+        case ["time", "in", zone], time():
+            return value.replace(tzinfo=ZoneInfo(zone))
+        case ["deque", bound], deque():
+            return deque(value, int(bound))
+        case ["defaultdict", factory], defaultdict():
+            return defaultdict(_FACTORIES_BY_NAME.get(factory), value)
+    return value
 
 
 def split_tags(tagged: Any) -> tuple[Any, Tags]:
