@@ -17,7 +17,9 @@ The swarm sets these variables in the environment of each task:
                           (replaced by a free port where ``TaskContext.host_env`` names one)
 ``DOCKER_RESOURCE_GPU``   the task's units of the generic resource ``gpu``: names or a number;
                           for a share, the name of its unit
-``PYSWARM_SHARE_GPU``     the task's share of that unit, such as ``0.25``; not set for whole units
+``PYSWARM_UNITS_GPU``     the names of those units, separated by commas; counted units are named
+                          ``0``, ``1`` and so on
+``PYSWARM_SHARE_GPU``     the task's share of its unit, such as ``0.25``; not set for whole units
 ========================= ==========================================================================
 
 A variable of the same name in the service's spec takes precedence.
@@ -47,6 +49,8 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
     for resource in task.assigned_generic:
         units = ",".join(resource.names) or str(resource.count)
         env[f"DOCKER_RESOURCE_{resource.kind}".upper()] = units
+        if names := resource.names or resource.numbered:
+            env[f"PYSWARM_UNITS_{resource.kind}".upper()] = ",".join(names)
         if resource.thousandths:
             env[f"PYSWARM_SHARE_{resource.kind}".upper()] = show_amount(resource.thousandths)
     addresses = [address for network in task.networks for address in network.addresses]

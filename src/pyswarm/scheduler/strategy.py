@@ -122,13 +122,13 @@ class LeastFragmentation:
         stranded = generic_left = 0.0
         newly_split = 0
         for kind, units in node.units.items():
-            free = left = units.whole * UNIT + sum(units.remainders)
+            free = left = units.whole * UNIT + units.partly_free
             if free <= 0:
                 continue
             for need in needs.generic:
                 if need.kind == kind:
                     left -= need.thousandths or need.count * UNIT
-                    newly_split += need.thousandths > (units.remainders or (0,))[-1]
+                    newly_split += need.thousandths > units.largest_remainder
             if kind in typical:
                 size, per_cpus, per_memory = typical[kind]
             else:

@@ -10,6 +10,7 @@ too many units to name. It then reduces the number of free units, without holdin
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterator
 from itertools import islice
 
@@ -26,7 +27,10 @@ Free = int | tuple[str, ...]
 class Units:
     """One kind of generic resource on one node."""
 
-    __slots__ = ("kind", "names", "total", "held", "unnamed", "whole", "remainders")
+    __slots__ = (
+        *("kind", "names", "total", "held", "unnamed", "whole", "partly_free"),
+        *("_positions", "_first_unused", "_shared", "_remainders"),
+    )
 
     def __init__(self, kind: str, offered: Free) -> None:
         self.kind: str = kind
@@ -37,8 +41,24 @@ class Units:
         self.unnamed: int = 0
         self.whole: int = self.total
         """The number of units that no task uses."""
-        self.remainders: tuple[int, ...] = ()
+        self.partly_free: int = 0
+        """The sum of :attr:`remainders`."""
+        self._positions = {name: position for position, name in enumerate(self.names)}
+        self._first_unused = 0  # all units before this position are in use
+        self._shared: list[tuple[int, str]] = []  # the remainder and name of each unit, sorted
+        self._remainders: tuple[int, ...] | None = ()
+
+    @property
+    def remainders(self) -> tuple[int, ...]:
         """The free thousandths of each partly used unit, smallest first."""
+        if self._remainders is None:
+            self._remainders = tuple([free for free, _ in self._shared])
+        return self._remainders
+
+    @property
+    def largest_remainder(self) -> int:
+        """The most thousandths that are free on a partly used unit."""
+        return self._shared[-1][0] if self._shared else 0
 
     @property
     def free(self) -> Free:
@@ -48,19 +68,19 @@ class Units:
     @property
     def largest_share(self) -> int:
         """The most thousandths that are free on one unit."""
-        return UNIT if self.whole > 0 else max(self.remainders, default=0)
+        return UNIT if self.whole > 0 else self.largest_remainder
 
     def has(self, need: GenericResource) -> bool:
         """Return whether there is room for a reservation."""
         if not need.thousandths:
             return need.count <= self.whole
-        return self.whole > 0 or (bool(self.remainders) and need.thousandths <= self.remainders[-1])
+        return self.whole > 0 or need.thousandths <= self.largest_remainder
 
     def claim(self, need: GenericResource) -> GenericResource:
         """Choose the units for a reservation. The caller must have checked that it fits."""
         if need.thousandths:
-            shared = ((free, name) for free, name in self._shared() if free >= need.thousandths)
-            name = best[1] if (best := min(shared, default=None)) else next(self._unused())
+            best = bisect_left(self._shared, (need.thousandths, ""))
+            name = self._shared[best][1] if best < len(self._shared) else next(self._unused())
             return GenericResource(self.kind, names=(name,), thousandths=need.thousandths)
         if not self.names and self.total > NUMBERED_MAX:
             return GenericResource(self.kind, need.count)
@@ -91,24 +111,40 @@ class Units:
             self.unnamed += sign * (held.count or len(names))
             names = ()
         for name in names:
-            self.held[name] = self.held.get(name, 0) + sign * (held.thousandths or UNIT)
-            if not self.held[name]:
+            before = self.held.get(name, 0)
+            used = self.held[name] = before + sign * (held.thousandths or UNIT)
+            if not used:
                 del self.held[name]
+            if self._exists(name):
+                self._update_indexes(name, before, used)
         self.whole = self.total - self.unnamed - len(self.held)
-        if held.thousandths or self.remainders:
-            self.remainders = tuple(sorted(free for free, _ in self._shared()))
 
-    def _shared(self) -> Iterator[tuple[int, str]]:
-        for name, used in self.held.items():
-            if used < UNIT and self._exists(name):
-                yield UNIT - used, name
+    def _update_indexes(self, name: str, before: int, used: int) -> None:
+        """Record that a unit's use has changed, without looking at the other units."""
+        if 0 < before < UNIT:
+            del self._shared[bisect_left(self._shared, (UNIT - before, name))]
+            self.partly_free -= UNIT - before
+            self._remainders = None
+        if 0 < used < UNIT:
+            insort(self._shared, (UNIT - used, name))
+            self.partly_free += UNIT - used
+            self._remainders = None
+        if not used:
+            position = self._positions[name] if self.names else int(name)
+            self._first_unused = min(self._first_unused, position)
+        while self._first_unused < self.total and self._name(self._first_unused) in self.held:
+            self._first_unused += 1
+
+    def _name(self, position: int) -> str:
+        return self.names[position] if self.names else str(position)
 
     def _unused(self) -> Iterator[str]:
-        return (name for name in self.names or map(str, range(self.total)) if name not in self.held)
+        names = map(self._name, range(self._first_unused, self.total))
+        return (name for name in names if name not in self.held)
 
     def _exists(self, name: str) -> bool:
         if self.names:
-            return name in self.names
+            return name in self._positions
         return name.isdecimal() and int(name) < self.total
 
 

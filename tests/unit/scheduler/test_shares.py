@@ -194,8 +194,12 @@ async def test_a_task_learns_its_unit_and_share_from_its_environment():
         await swarm.advance("5s")
         assert not await late.running()
     assert seen == {
-        "whole": {"DOCKER_RESOURCE_GPU": "2"},
-        "share": {"DOCKER_RESOURCE_GPU": "2", "PYSWARM_SHARE_GPU": "0.25"},
+        "whole": {"DOCKER_RESOURCE_GPU": "2", "PYSWARM_UNITS_GPU": "0,1"},
+        "share": {
+            "DOCKER_RESOURCE_GPU": "2",
+            "PYSWARM_UNITS_GPU": "2",
+            "PYSWARM_SHARE_GPU": "0.25",
+        },
     }
 
 
