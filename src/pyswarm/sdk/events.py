@@ -17,6 +17,7 @@ import attrs
 from pyswarm.arguments import as_strings, check_type
 from pyswarm.errors import Compacted, InvalidArgument, Unavailable
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.observe import log_event
 from pyswarm.machine import Caller, Reason
 from pyswarm.model import (
     Config,
@@ -272,15 +273,22 @@ class _EventSource:
         self._watch: core.Watch | None = None
         self._store: Any = None
         self._epoch = 0
+        self._wait_reason = ""
 
     async def open(self) -> None:
         """Start the watch. Raises ``Compacted`` if the history does not reach back far enough."""
         try:
             await self._start()
-        except Unavailable:
+        except Unavailable as error:
             if not has_node(self._member) or self._member.has_stopped:
                 raise
-            # There is no leader, so the watch starts in `take`, once there is one.
+            self._log_wait(error)  # the watch starts in `take`, once there is a leader
+
+    def _log_wait(self, error: Unavailable) -> None:
+        if error.message != self._wait_reason:
+            self._wait_reason = error.message
+            fields = {"kind": "events", "reason": error.message}
+            log_event(self._member.node_id, "watch.waiting", "warning", fields)
 
     def _can_resume_locally(self) -> bool:
         """Return whether this node has applied the position to resume at, so that it needs no
@@ -313,9 +321,10 @@ class _EventSource:
         while (watch := self._watch) is None:
             try:
                 await self._start()
-            except Unavailable:
+            except Unavailable as error:
                 if member.has_stopped:
                     return None
+                self._log_wait(error)
                 await member.wait_changed()
         while not (commits := self._take_new(watch)):
             if member.has_stopped:

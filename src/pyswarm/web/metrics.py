@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+import attrs
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import (
     CounterMetricFamily,
@@ -19,7 +20,7 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from pyswarm.durations import Histogram
+from pyswarm.durations import Durations, Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES, node_problem, service_state, summarize
@@ -57,15 +58,39 @@ class StatusCollector(Collector):
         self._controllers = controllers
 
     def describe(self) -> Iterable[Metric]:
-        """Return no descriptions, because the metric names are not known before the first
-        scrape."""
-        return ()
+        """Return every metric that a node may have, without samples. A registry needs them to
+        answer requests by name, and to refuse a second collector with the same names.
+
+        They come from a blank manager, since the node may change its role or be unreachable.
+        """
+        times = Durations().histogram()
+        status = _blank(
+            Status,
+            role=Role.MANAGER,
+            managers=(),
+            nodes={},
+            tasks={},
+            objects=dict.fromkeys(("network", "secret", "config"), 0),
+            times={key: times for _, key, _ in _TIMES},
+            log=_blank(LogStatus, disk=times, followers=()),
+        )
+        families = (
+            *metrics_of(status, Contents((), (), (), 0.0)),
+            *_controller_metrics(()),
+        )
+        return [Metric(family.name, family.documentation, family.type) for family in families]
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
         yield from metrics_of(self._get_status(), self._read())
         if controllers := [controller.metrics for controller in [*self._controllers]]:
             yield from _controller_metrics(controllers)
+
+
+def _blank(cls: Any, **fields: object) -> Any:
+    """Return an instance of an attrs class with 0 in each required field that is not given."""
+    required = (field.name for field in attrs.fields(cls) if field.default is attrs.NOTHING)
+    return cls(**{**dict.fromkeys(required, 0), **fields})
 
 
 def collector(cluster: DashboardSource) -> StatusCollector:
