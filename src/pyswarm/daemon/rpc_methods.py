@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import attrs
@@ -54,7 +55,7 @@ class HostMethods(ApiObject, target="daemon"):
             raise InvalidArgument("default_addr_pools must be a list of CIDRs")
         chosen = spec or SwarmSpec()
         request = InitSwarm(
-            listen_addr=listen_addr,
+            listen_addr=_listen_addr(listen_addr, advertise_addr),
             advertise_addr=advertise_addr,
             data_path_addr=data_path_addr,
             data_path_port=data_path_port,
@@ -84,7 +85,7 @@ class HostMethods(ApiObject, target="daemon"):
         """
         remotes = (remote_addrs,) if isinstance(remote_addrs, str) else tuple(remote_addrs)
         request = JoinSwarm(
-            listen_addr=listen_addr,
+            listen_addr=_listen_addr(listen_addr, advertise_addr),
             advertise_addr=advertise_addr,
             data_path_addr=data_path_addr,
             remote_addrs=remotes,
@@ -102,3 +103,13 @@ class HostMethods(ApiObject, target="daemon"):
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
         await self._host.leave(force=force)
+
+
+def _listen_addr(listen_addr: str, advertise_addr: str) -> str:
+    """Replace the default listening address if the advertised address would not lead to it."""
+    from pyswarm.runtime.bootstrap import listen_address_for  # clients import this module too
+
+    if listen_addr == DEFAULT_LISTEN:
+        with suppress(InvalidArgument):  # the host reports an invalid address
+            return listen_address_for(advertise_addr) or listen_addr
+    return listen_addr

@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -21,7 +22,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
@@ -38,6 +39,10 @@ from pyswarm.storage.staging import new_path, staged_directory
 MANIFEST_FILE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own
 LOCK = "lock"
+NODE_FILES = re.compile(
+    r"backup\.json|raft|certificates|tasks|(keys|state|lock|host|control)(\..*|-address.*)?"
+)
+"""The names that a node or its daemon uses in a state directory, or may use later."""
 CHUNK_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this size
 
 
@@ -64,6 +69,20 @@ class Image:
     unlock_key_version: int
     """The version of the swarm object that set ``unlock_key``; keys that earlier entries set are
     ignored."""
+
+
+def backup_target(path: str | os.PathLike[str]) -> Path:
+    """Resolve the path of a new backup. Raises ``AlreadyExists``, and ``InvalidArgument`` for a
+    place in a state directory that its node needs."""
+    target = new_path(path, "a backup's target")
+    for part in (target, *target.parents):
+        if NODE_FILES.fullmatch(part.name) and os.path.isfile(part.parent / "keys"):
+            raise InvalidArgument(
+                f"the backup cannot be written to {target}, because the node needs the name "
+                f"{part.name} in its state directory",
+                hint="choose a place outside the state directory, ideally on another disk",
+            )
+    return target
 
 
 def write_image(image: Image, target: Path, now: float) -> Backup:
@@ -96,7 +115,7 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     manager runs, ``AlreadyExists``, ``DiskFull`` and ``WriteFailed``.
     """
     state_dir = checked_path(state_dir, "state_dir")
-    target = new_path(target, "a backup's target")
+    target = backup_target(target)
     with read_errors():
         if not (state_dir / "raft" / "manifest").exists():
             raise FailedPrecondition(f"{state_dir} holds no manager")

@@ -29,7 +29,7 @@ from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.executors.ownership import check_unused
 from pyswarm.ids import new_id
-from pyswarm.ioutil.addresses import listen_address
+from pyswarm.ioutil.addresses import advertise_address, is_local_address, listen_address
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.loops import is_async
 from pyswarm.ioutil.observe import Observer
@@ -275,6 +275,37 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     )
 
 
+def listen_address_for(advertise: str | None, listen: str | None = None) -> str | None:
+    """Return where a node listens that was given only an address to advertise.
+
+    That is ``listen``, its default or former address, unless connections to the advertised address
+    would not arrive there. An address of another host is left to the NAT that forwards it.
+    """
+    if not advertise:
+        return listen
+    listening = listen_address(listen)
+    advertised = advertise_address(advertise, listening)
+    is_same_family = (":" in listening.host) == (":" in advertised.host)
+    covers_host = is_same_family if listening.is_any else listening.host == advertised.host
+    if covers_host and listening.port == advertised.port:
+        return listen
+    return str(advertised) if is_local_address(str(advertised)) else listen
+
+
+def with_listener(settings: Settings) -> Settings:
+    """Return the settings of a new node, with a socket for the address that it advertises."""
+    if settings.advertise_addr is None or settings.listen_addr is not None:
+        return settings
+    if isinstance(settings.network, DefaultNetwork):
+        # The caller did not ask for a socket, so none is opened on other addresses.
+        advertised = str(advertise_address(settings.advertise_addr, listen_address(None)))
+        listen = advertised if is_local_address(advertised) else None
+        return attrs.evolve(settings, network=TlsNetwork(), listen_addr=listen)
+    if isinstance(settings.network, TlsNetwork):
+        return attrs.evolve(settings, listen_addr=listen_address_for(settings.advertise_addr))
+    return settings
+
+
 def _reserve_address(settings: Settings, preferred: str | None = None) -> Location:
     """Reserve the node's address in the network: the requested address, or else a free address."""
     return reserve_address(
@@ -291,6 +322,7 @@ def _new_seed() -> int:
 
 def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
     """Create a new swarm with this node as its first manager."""
+    settings = with_listener(settings)
 
     async def prepare() -> PreparedNode:
         disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
@@ -417,7 +449,7 @@ def remotes(addrs: str | Sequence[str], options: Mapping[str, Any]) -> tuple[str
     addresses = trimmed((addrs,) if isinstance(addrs, str) else tuple(addrs))
     if not addresses or not all(isinstance(addr, str) and addr for addr in addresses):
         raise InvalidArgument("joining needs the address of a manager")
-    if options.get("network") is None and options.get("listen_addr") is None:
+    if all(options.get(key) is None for key in ("network", "listen_addr", "advertise_addr")):
         raise InvalidArgument(
             "joining needs the network that the swarm's managers are in",
             hint="TlsNetwork() for managers of other processes; nodes of one process are all given "
@@ -433,6 +465,7 @@ def checked_token(text: str) -> str:
 
 def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
     """Join the swarm at one of ``remotes``; the token decides the role."""
+    settings = with_listener(settings)
 
     async def prepare() -> PreparedNode:
         disk, recovered = open_disk(settings.state)
@@ -614,10 +647,13 @@ def _with_former_addresses(
         any_port = attrs.evolve(listen_address(former.listen), port=0)
         asks_for_any_port = listen_address(settings.listen_addr) == any_port
         return attrs.evolve(settings, listen_addr=former.listen) if asks_for_any_port else settings
+    is_unchanged = former.listen is not None and settings.advertise_addr == former.advertise
     return attrs.evolve(
         settings,
         network=network,
-        listen_addr=former.listen,
+        listen_addr=listen_address_for(
+            None if is_unchanged else settings.advertise_addr, former.listen
+        ),
         advertise_addr=settings.advertise_addr or former.advertise,
         data_path_addr=settings.data_path_addr or former.data_path,
     )

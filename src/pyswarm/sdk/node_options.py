@@ -51,13 +51,15 @@ class NodeOptions(SharedOptions, total=False):
     a copy of each other option, so functions and classes in them must be importable."""
     network: core.Transport | None
     """Connects the nodes: a ``MemoryNetwork`` within one process, or a ``TlsNetwork`` between
-    hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr``."""
+    hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr`` or an
+    ``advertise_addr``."""
     executor: core.Executor | None
     """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
     storage: core.Storage | None
     """A key-value store for the node's state, in place of a ``state_dir``."""
     advertise_addr: str | None
-    """The address at which other nodes reach this one."""
+    """The address at which other nodes reach this one. Without a ``listen_addr``, the node listens
+    there if this host has the address."""
     name: str | None
     """The node's host name in the swarm."""
     labels: Mapping[str, str] | None

@@ -9,7 +9,8 @@ from pathlib import Path
 import attrs
 import trio
 
-from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from pyswarm.ioutil.addresses import DEFAULT_LISTEN, advertise_address, is_ip, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.strings import trimmed
@@ -21,6 +22,7 @@ from pyswarm.runtime.backup import (
     MANIFEST_FILE,
     Backup as Backup,
     Image,
+    backup_target,
     copy_files,
     verify,
     write_image,
@@ -45,7 +47,7 @@ async def write_backup(
     The store's tables are captured at once and encoded in slices between the node's turns; a thread
     writes the files.
     """
-    target = new_path(path, "a backup's target")
+    target = backup_target(path)
     if node.machine.manager is None:
         raise FailedPrecondition(NOT_A_MANAGER)
     if not stale:
@@ -139,13 +141,27 @@ def check_source(source: Path) -> None:
         verify(source)
 
 
+def _restored_address(text: str, *, has_certificate: bool) -> str:
+    """Return the address as a starting node would advertise it. Raises ``InvalidArgument``."""
+    if has_certificate:
+        return str(advertise_address(text, split(DEFAULT_LISTEN)))
+    if is_ip(split(text).host):
+        raise InvalidArgument(
+            f"the manager cannot be reached at {text}, because its swarm used an in-memory network",
+            hint="restore it without an address",
+        )
+    return text
+
+
 async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
     disk, recovered = open_disk(path, unlock_key=how.unlock_key)
     try:
         if recovered.record is None:
             raise FailedPrecondition(f"{path} holds no node")
-        addr = trimmed(advertise_addr) or recovered.record.addr
+        addr = recovered.record.addr
+        if (wanted := trimmed(advertise_addr)) and wanted != addr:
+            addr = _restored_address(wanted, has_certificate=disk.certificates.load() is not None)
         forced = await make_new_cluster(disk, recovered, addr)
         assert forced.record is not None
         disk.save(RECORD, forced.record.to_bytes())

@@ -17,7 +17,13 @@ from pyswarm.runtime.recovery import resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.authority import Pem, parse_root
 from pyswarm.sdk.backends.local.forming import ReplicaStartup
-from pyswarm.sdk.backends.local.startup import Wait, at_once, until_joined, until_ready
+from pyswarm.sdk.backends.local.startup import (
+    Wait,
+    at_once,
+    until_founded,
+    until_joined,
+    until_ready,
+)
 from pyswarm.sdk.node_options import OPTIONS
 
 MAY_BE_IN_MEMORY = ("init", "join", "form")
@@ -96,7 +102,7 @@ def _open_or_init(
         default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
     )
     prepare = bootstrap.reopen_or_found(settings, swarm, resuming(unlock_key))
-    return StartPlan(settings, (prepare, at_once))
+    return StartPlan(settings, (prepare, until_founded))
 
 
 def _form(
@@ -113,6 +119,7 @@ def _form(
     **options: Any,
 ) -> StartPlan:
     settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
+    settings = bootstrap.with_listener(settings)
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
     open_options = resuming(unlock_key)
     replica = ReplicaStartup(

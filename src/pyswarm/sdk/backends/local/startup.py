@@ -51,6 +51,12 @@ async def at_once(member: Member) -> None:
     whether to wait."""
 
 
+async def until_founded(member: Member) -> None:
+    """Wait for the first manager of a new swarm, but not for a restarted node."""
+    if member.node.machine.config.incarnation == 0:
+        await until_ready(member)
+
+
 async def until_joined(member: Member) -> None:
     """Wait until a joined node has a session and, as a manager, a vote."""
     with trio.fail_after(JOIN_TIMEOUT_S):
