@@ -9,7 +9,7 @@ tokens and payloads. For a form that includes them and can be read back without 
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sized
 from enum import Enum
 from math import isfinite
 from typing import Any, TypeAlias
@@ -38,6 +38,11 @@ class Variant(Serializable):
     def to_dict(self) -> dict[str, Json]:
         """Return the object as plain JSON data, with the name of its class as ``"type"``."""
         return {"type": type(self).__name__, **_fields(self)}
+
+
+def counted(noun: str) -> Callable[[Sized], str]:
+    """Return the ``repr`` of a field that may have thousands of items: ``<50 tasks>``."""
+    return lambda items: f"<{len(items)} {noun}{'' if len(items) == 1 else 's'}>"
 
 
 def to_json(value: object) -> Json:

@@ -8,8 +8,12 @@ import attrs
 import pyswarm
 from pyswarm.exports import exported_by
 from pyswarm.model import Service, Task
-from pyswarm.model.serializable import Serializable, Variant
+from pyswarm.model.serializable import Serializable, Variant, counted
 from pyswarm.model.value import since
+
+
+def _named(service: Service) -> str:
+    return f"<Service {service.spec.name}>"
 
 
 @exported_by("pyswarm")
@@ -17,9 +21,9 @@ from pyswarm.model.value import since
 class Converged(Variant):
     """Every slot runs a task of the current spec, or a job has all its completions."""
 
-    service: Service
+    service: Service = attrs.field(repr=_named)
     """The service at that moment."""
-    tasks: tuple[Task, ...]
+    tasks: tuple[Task, ...] = attrs.field(repr=counted("task"))
     """The running or completed tasks."""
 
 
@@ -28,11 +32,11 @@ class Converged(Variant):
 class Failed(Variant):
     """The service cannot converge."""
 
-    service: Service
+    service: Service = attrs.field(repr=_named)
     """The service at that moment."""
     reason: str
     """Why the service cannot converge."""
-    tasks: tuple[Task, ...] = ()
+    tasks: tuple[Task, ...] = attrs.field(default=(), repr=counted("task"))
     """The tasks that failed."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The last output of the first of ``tasks``, if its node can be reached."""
@@ -43,14 +47,14 @@ class Failed(Variant):
 class Blocked(Variant):
     """The service cannot converge until something changes."""
 
-    service: Service
+    service: Service = attrs.field(repr=_named)
     """The service at that moment."""
     reason: str
     """What the service waits for."""
-    tasks: tuple[Task, ...]
+    tasks: tuple[Task, ...] = attrs.field(repr=counted("task"))
     """The tasks that find no node or address. It is empty if the service waits for something else,
     such as the approval of an update."""
-    explanations: tuple[pyswarm.Explanation, ...]
+    explanations: tuple[pyswarm.Explanation, ...] = attrs.field(repr=counted("explanation"))
     """One explanation for each distinct cause among those tasks."""
 
 

@@ -11,9 +11,22 @@ from collections.abc import Iterator
 import attrs
 
 from pyswarm.agent.abilities import DeclaresFields
-from pyswarm.model import GlobalJob, NetworkSpec, PublishMode, ReplicatedJob, ServiceSpec
+from pyswarm.model import (
+    Availability,
+    FailureAction,
+    Global,
+    GlobalJob,
+    NetworkSpec,
+    PublishMode,
+    ReplicatedJob,
+    Service,
+    ServiceSpec,
+)
 from pyswarm.orchestrator.address_usage import has_custom_ipam
+from pyswarm.orchestrator.global_ import wants_task_on
+from pyswarm.orchestrator.task import is_wanted
 from pyswarm.scheduler.shape import level_of
+from pyswarm.store import Reader
 
 
 def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
@@ -35,8 +48,27 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
             )
     if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
         yield f"service {spec.name}: rollback settings are ignored for a job"
+    elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
+        yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
     if any(network.driver_options for network in spec.task.networks):
         yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:
+    """Yield a warning for a global service or job that no node is eligible for. It converges at
+    once, without any task."""
+    if not isinstance(spec.mode, Global | GlobalJob):
+        return
+    service = attrs.evolve(view.by_name("service", spec.name) or Service("", spec), spec=spec)
+    for node in view.nodes():
+        tasks = view.tasks_of_slot(service.id, 0, node.id)
+        is_active = node.spec.availability is Availability.ACTIVE
+        if (is_active or any(map(is_wanted, tasks))) and wants_task_on(view, service, node, tasks):
+            return
+    yield (
+        f"service {spec.name} runs nowhere, because no active node meets its constraints and is "
+        "free of taints that it does not tolerate"
+    )
 
 
 def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:

@@ -40,7 +40,7 @@ from pyswarm.model.requests import (
     UpdateNode,
     UpdateService,
 )
-from pyswarm.model.serializable import Json, Serializable, to_json
+from pyswarm.model.serializable import Json, Serializable, counted, to_json
 from pyswarm.model.strings import printable_lines
 from pyswarm.model.value import since
 from pyswarm.node import control
@@ -166,13 +166,13 @@ def _is_constraint(value: str) -> bool:
 class WhatIf(Serializable):
     """The predicted effects of a change."""
 
-    changes: tuple[Change[StoreObject | None], ...]
+    changes: tuple[Change[StoreObject | None], ...] = attrs.field(repr=counted("change"))
     """The net writes to the store, each with its reason."""
     placement: Plan
     """The nodes for tasks that would be created or moved."""
     warning: str = ""
     """A warning if too few managers would be left to make these decisions; otherwise ""."""
-    leaving: tuple[Task, ...] = ()
+    leaving: tuple[Task, ...] = attrs.field(default=(), repr=counted("task"))
     """The tasks that would continue until their successors run elsewhere."""
     missing: Mapping[str, int] = attrs.field(default=FrozenDict(), metadata=since(3))
     """How many tasks each incomplete service would lack, by name. This includes tasks that are

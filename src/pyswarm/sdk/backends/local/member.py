@@ -17,7 +17,12 @@ from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
 from pyswarm.network import Names
 from pyswarm.node.admission import Admission
-from pyswarm.node.ignored import ignored_in_network, ignored_in_service, ignored_limits
+from pyswarm.node.ignored import (
+    ignored_in_network,
+    ignored_in_service,
+    ignored_limits,
+    without_nodes,
+)
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.runtime.backup import Backup
@@ -254,6 +259,7 @@ class Member(NodeBackend):
         return (
             *ignored_in_service(spec, has_mesh=self.mesh.is_on),
             *ignored_limits(spec, self.executor),
+            *(without_nodes(spec, self.store) if self.is_manager else ()),
         )
 
     def check_driver(self, name: str) -> None:
