@@ -20,11 +20,20 @@ ConfigID = NewType("ConfigID", str)
 SessionID = NewType("SessionID", str)
 
 ID_LENGTH = 25
+ID_PREFIX_MIN = 6
+"""A shorter reference is never taken for the beginning of an id. Among 300 objects, one swarm in
+five has an id that begins with ``db``, but only one in seven million has one that begins with
+``worker``."""
 _ID_BYTES = 17
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _PAIRS = tuple(high + low for high in _DIGITS for low in _DIGITS)
 _PAIR = 36**2
 _CHUNK = _PAIR**2  # small enough for the quickest arithmetic
+
+
+def abbreviates(reference: str, id: str) -> bool:
+    """Return whether ``reference`` is ``id``, or enough of its beginning to stand for it."""
+    return id.startswith(reference) and (len(reference) >= ID_PREFIX_MIN or reference == id)
 
 
 def base36(number: int, width: int = 0) -> str:

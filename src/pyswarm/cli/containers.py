@@ -23,6 +23,7 @@ from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import JSON, print_inspected, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.ids import abbreviates
 
 if TYPE_CHECKING:
     from pyswarm.docker.client.engine import EngineClient
@@ -57,7 +58,7 @@ async def _container_id(client: EngineClient, reference: str) -> str:
 
     def has_id_prefix(container: Mapping[str, Any]) -> bool:
         ids = (container["Id"], container["Labels"][f"{LABEL}task.id"])
-        return bool(reference) and any(id.startswith(reference) for id in ids)
+        return any(abbreviates(reference, id) for id in ids)
 
     listed = items(await client.ask("GET", "/containers/json"))
     tasks = [

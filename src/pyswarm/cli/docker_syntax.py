@@ -15,6 +15,9 @@ HELP = {
     "log_options": "An option of the log driver, such as max-size=10m.",
     "pause_after": "Pause updates after this many replicas, until `service resume` or `rollback`.",
     "workdir": "The working directory.",
+    "cap_add": "A Linux capability to add.",
+    "cap_drop": "A Linux capability to drop.",
+    "label_add": "A label of the service.",
     "env_add": "An environment variable: NAME=VALUE, or NAME for its value in this shell.",
     "generic_resource_add": "Another resource that each task reserves, such as gpu=1.",
     "host_add": "An entry of /etc/hosts: NAME:ADDRESS.",
@@ -57,7 +60,7 @@ def _is_true(fields: dict[str, str], key: str) -> bool:
 
 def mount(text: str) -> Mount | str:
     """Parse ``type=bind,source=…,target=…``. The short form is returned unchanged."""
-    if "=" not in text.partition(":")[0]:
+    if "=" not in text.partition(":")[0] or text.startswith("/"):
         return text
     fields = _fields(text, "mount", MOUNT_FIELDS)
     kind = fields.get("type", "volume")
@@ -88,8 +91,8 @@ def port(text: str) -> str:
         return text
     fields = _fields(text, "port", ("published", "target", "protocol", "mode"))
     published = f"{fields['published']}:" if "published" in fields else ""
-    protocol, mode = fields.get("protocol", "tcp"), fields.get("mode", "ingress")
-    return f"{published}{fields['target']}/{protocol}@{mode}"
+    mode = f"@{fields['mode']}" if "mode" in fields else ""
+    return f"{published}{fields['target']}/{fields.get('protocol', 'tcp')}{mode}"
 
 
 def host_entry(text: str) -> str:

@@ -10,11 +10,13 @@ import attrs
 import click
 
 from pyswarm.cli.address import CONTROL, STALE, connected
+from pyswarm.cli.formatting import FORMAT, chosen_template, go_fields
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
     format_time,
     json_option,
+    print_inspected,
     print_json,
     print_line,
     print_objects,
@@ -92,6 +94,7 @@ class _AnySpec:
 @click.argument("kind", required=False)
 @click.argument("name", required=False)
 @PRETTY
+@FORMAT
 @STALE
 @CONTROL
 @JSON
@@ -105,7 +108,10 @@ def objects(
     with connected(control) as cluster:
         if kind and name:
             handle = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale)
-            print_objects(handle.to_dict(), pretty=pretty)
+            if chosen_template() is None:
+                print_objects(handle.to_dict(), pretty=pretty)
+            else:
+                print_inspected([handle.to_dict()], go_fields, pretty=pretty)
             return
         stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
         kinds = [kind] if kind else cluster.object_kinds(**stale_option)
@@ -121,6 +127,13 @@ def objects(
         return json.dumps(row["status"], ensure_ascii=False) if row["status"] else ""
 
     if pretty:
-        print_objects(rows, pretty=True)
+        print_inspected(rows, go_fields, pretty=True)
     else:
-        print_rows(rows, "kind", "name", "generation", status, "labels")
+        print_rows(
+            rows,
+            *("kind", "name", "generation", status, "labels"),
+            extra_template_fields=lambda row: {
+                "spec": json.dumps(row["spec"], ensure_ascii=False),
+                "status": status(row),
+            },
+        )

@@ -62,12 +62,16 @@ def _json(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
+def go_fields(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a row with Go's field names."""
+    return {
+        "ID" if key == "id" else key.title().replace("_", ""): value for key, value in row.items()
+    }
+
+
 def template_fields(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return a row with Go's field names, and with its lists and labels as strings."""
-    return {
-        "ID" if key == "id" else key.title().replace("_", ""): _flat(value)
-        for key, value in row.items()
-    }
+    return {name: _flat(value) for name, value in go_fields(row).items()}
 
 
 def _flat(value: Any) -> Any:

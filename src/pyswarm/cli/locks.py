@@ -8,6 +8,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
+from pyswarm.cli.formatting import FORMAT
 from pyswarm.cli.output import JSON, print_result, print_rows
 from pyswarm.cli.payloads import created
 
@@ -20,6 +21,7 @@ def lock() -> None:
 
 @lock.command()
 @click.argument("name", required=False, shell_complete=names_of("locks"))
+@FORMAT
 @STALE
 @CONTROL
 @JSON

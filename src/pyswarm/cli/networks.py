@@ -11,7 +11,7 @@ from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
+from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, list_matching, pairs
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
@@ -105,7 +105,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
     """List the networks."""
     with connected(control) as cluster:
         networks = sorted(
-            cluster.networks.list(stale=stale, **filters), key=lambda network: network.name
+            list_matching(cluster.networks, filters, stale=stale), key=lambda network: network.name
         )
     rows = [
         {

@@ -11,10 +11,18 @@ from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import NODES
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name
-from pyswarm.cli.options import QUIET_LIST, WAITING, AliasGroup, check_detach, filter_option, pairs
+from pyswarm.cli.options import (
+    QUIET_LIST,
+    WAITING,
+    AliasGroup,
+    check_detach,
+    filter_option,
+    list_matching,
+    pairs,
+)
 from pyswarm.cli.output import JSON, PRETTY, print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
-from pyswarm.errors import NotFound
+from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node
 from pyswarm.model.formats import version_of
 
@@ -63,7 +71,9 @@ def _change(
 def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the nodes."""
     with connected(control) as cluster:
-        nodes = sorted(cluster.nodes.list(stale=stale, **filters), key=lambda node: node.name)
+        nodes = sorted(
+            list_matching(cluster.nodes, filters, stale=stale), key=lambda node: node.name
+        )
         managers = cluster.status().managers
     leaders = {manager.node_id for manager in managers if manager.is_leader}
     unreachable = {manager.node_id for manager in managers if manager.reachability == "unreachable"}
@@ -150,12 +160,13 @@ def update(
     """Change a node's availability, role or labels."""
     options = {"availability": availability, "desired_role": role}
     fields: dict[str, Any] = {key: value for key, value in options.items() if value}
-    labels = {**dict.fromkeys(label_rm), **pairs(label_add, "--label-add")}
-    if not fields and not labels:
+    added = pairs(label_add, "--label-add")
+    if not fields and not added and not label_rm:
         raise click.UsageError("nothing would change: give --availability, --role or a label")
 
     def change(node: NodeHandle) -> None:
-        if missing := [key for key in label_rm if key not in node.labels]:
+        labels = _label_changes(node, added, label_rm)
+        if missing := [key for key in label_rm if key in labels and key not in node.labels]:
             raise NotFound(f"node {node.name} has no label {missing[0]}")
         if fields:  # first, because the swarm may refuse a change of the role
             node.update(**fields)
@@ -237,10 +248,32 @@ def label(
     name: str, labels: tuple[str, ...], removed: tuple[str, ...], control: str, as_json: bool
 ) -> None:
     """Set or remove labels, which constraints see as node.labels.KEY."""
-    changes: dict[str, str | None] = {**dict.fromkeys(removed), **pairs(labels, "KEY=VALUE")}
-    if not changes:
+    added = pairs(labels, "KEY=VALUE")
+    if not added and not removed:
         raise click.UsageError("nothing would change: give KEY=VALUE or --rm KEY")
-    _change(control, (name,), "labelled", lambda node: node.label(**changes))
+    _change(
+        control,
+        (name,),
+        "labelled",
+        lambda node: node.label(**_label_changes(node, added, removed)),
+    )
+
+
+def _label_changes(
+    node: NodeHandle, added: dict[str, str], removed: tuple[str, ...]
+) -> dict[str, str | None]:
+    """Return the keywords of ``node.label``. A label to remove is ``KEY`` or ``KEY=VALUE``."""
+    changes: dict[str, str | None] = {**added}
+    for text in removed:
+        key, sign, value = (text, "", "") if text in node.labels else text.partition("=")
+        if key in added:
+            raise InvalidArgument(
+                f"label {key} is both removed and added", hint="to change it, only add it"
+            )
+        if sign and node.labels.get(key) != value:
+            raise NotFound(f"node {node.name} has no label {text}")
+        changes[key] = None
+    return changes
 
 
 @node.command()

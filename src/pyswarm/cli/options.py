@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 import click
@@ -27,7 +27,7 @@ NO_TRUNC = click.option(
 
 def filter_option(*more_keys: str) -> Callable[[Any], Any]:
     """Return the option ``--filter``, for the keys that all lists have and ``more_keys``. The
-    parameter ``filters`` receives the keywords for the ``list`` method of a collection."""
+    parameter ``filters`` receives the argument for :func:`list_matching`."""
     keys = ("id", "name", "label", *more_keys)
     known = ", ".join(keys)
 
@@ -46,8 +46,24 @@ def filter_option(*more_keys: str) -> Callable[[Any], Any]:
         multiple=True,
         metavar="KEY=VALUE",
         callback=parse,
-        help=f"Select by {known} (repeatable).",
+        help=f"Select by {known} (repeatable). All labels must match; for the other keys, one of "
+        "the values must.",
     )
+
+
+def list_matching(collection: Any, filters: Mapping[str, list[str]], **keywords: Any) -> list[Any]:
+    """Return the handles of a collection that meet the ``--filter`` options.
+
+    As in Docker, every label must match. ``list`` takes several labels as alternatives, so each
+    label gets a call of its own.
+    """
+    labels = [{key: text} for key in filters if key.endswith("label") for text in filters[key]]
+    others = {key: values for key, values in filters.items() if not key.endswith("label")}
+    handles, *narrower = (
+        collection.list(**others, **label, **keywords) for label in labels or [{}]
+    )
+    common = set(handles).intersection(*narrower)
+    return [handle for handle in handles if handle in common]
 
 
 class AliasGroup(click.Group):

@@ -10,7 +10,7 @@ from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, pairs
+from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, list_matching, pairs
 from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
@@ -64,7 +64,7 @@ def _group(kind: str, summary: str) -> click.Group:
     @JSON
     def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
         with connected(control) as cluster:
-            handles = getattr(cluster, collection).list(stale=stale, **filters)
+            handles = list_matching(getattr(cluster, collection), filters, stale=stale)
         rows = [
             {
                 "id": handle.id,

@@ -27,9 +27,17 @@ from pyswarm.cli.completion import names_of
 from pyswarm.cli.options import counts, pairs
 from pyswarm.errors import InvalidArgument
 from pyswarm.exports import defining_module
-from pyswarm.model import ContainerSpec, Healthcheck, ServiceOptions, ServiceSpec, service_spec
+from pyswarm.model import (
+    ContainerSpec,
+    Healthcheck,
+    ServiceOptions,
+    ServiceSpec,
+    TaskSpec,
+    service_spec,
+)
 from pyswarm.model.build import KEYWORDS, Duration, Size
 from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
+from pyswarm.model.keyword_rules import CAPABILITIES
 from pyswarm.model.parse import parse_duration, parse_healthcheck
 from pyswarm.model.spec_paths import value_at
 
@@ -52,7 +60,9 @@ SYNTAX: dict[str, Callable[[str], object]] = {
     "host_add": docker_syntax.host_entry,
     "host_rm": docker_syntax.host_entry,
     "mount_add": docker_syntax.mount,
+    "mount_rm": docker_syntax.mount,
     "publish_add": docker_syntax.port,
+    "publish_rm": docker_syntax.port,
 }
 """Converts each value of a repeatable flag."""
 
@@ -201,10 +211,10 @@ def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) 
         )
     current = current or ContainerSpec("")
     _merge_health(changes, current.healthcheck or Healthcheck())
-    added, dropped = changes.get("cap_add", ()), changes.get("cap_drop", ())
-    if added or dropped:
-        changes["cap_add"] = _merged(current.capability_add, added, dropped)
-        changes["cap_drop"] = _merged(current.capability_drop, dropped, added)
+    if capabilities := {key: names for key, names in changes.items() if key.startswith("cap_")}:
+        # A daemon of an earlier release would replace the lists, so they are sent merged.
+        spec = ServiceSpec("", TaskSpec(current))
+        changes["cap_add"], changes["cap_drop"] = CAPABILITIES.compute(spec, capabilities, "")
     return changes
 
 
@@ -251,11 +261,3 @@ def _merge_health(changes: dict[str, Any], current: Healthcheck) -> None:
         changes["healthcheck"] = "NONE"
     elif fields:
         changes["healthcheck"] = attrs.evolve(current, **fields)
-
-
-def _merged(current: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> list[str]:
-    def key(capability: str) -> str:
-        return capability.upper().removeprefix("CAP_")
-
-    replaced = {key(capability) for capability in (*added, *removed)}
-    return [*(capability for capability in current if key(capability) not in replaced), *added]

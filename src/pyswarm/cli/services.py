@@ -198,6 +198,7 @@ def update(
     """
     from pyswarm.cli.service_flags import changes_of
     from pyswarm.model.change import changed
+    from pyswarm.sdk.sources import with_host_paths
 
     waiting = _pop_waiting_options(values)
     if not changes_of(values) and not with_registry_auth and not to_previous:
@@ -216,9 +217,13 @@ def update(
         elif not changes:
             handle.rollback()
         else:  # as in Docker, this is an ordinary update to the changed previous spec
-            handle.update(
-                changed(spec, changes, network_id=lambda network: cluster.networks.get(network).id)
+            wanted = changed(
+                spec,
+                with_host_paths(changes),
+                network_id=lambda network: cluster.networks.get(network).id,
+                endpoint=handle.endpoint,
             )
+            handle.update(wanted)
         _wait_and_report(cluster, [handle], "rolled back" if to_previous else "updated", **waiting)
 
 

@@ -13,7 +13,7 @@ from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.formatting import FORMAT
 from pyswarm.cli.names import for_each_name
-from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, with_options
+from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, list_matching, with_options
 from pyswarm.cli.output import (
     JSON,
     format_time,
@@ -223,7 +223,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
     """List the services, with their running and wanted tasks."""
     with connected(control) as cluster:
         only = (
-            {service.id for service in cluster.services.list(stale=stale, **filters)}
+            {service.id for service in list_matching(cluster.services, filters, stale=stale)}
             if filters
             else None
         )
@@ -306,10 +306,11 @@ def list_tasks(
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
         if names:
             lists = for_each_name(
-                names, lambda name: cluster.tasks.list(stale=stale, **filters, **{kind: name})
+                names,
+                lambda name: list_matching(cluster.tasks, filters, stale=stale, **{kind: name}),
             )
         else:
-            lists = [cluster.tasks.list(stale=stale, **filters)]
+            lists = [list_matching(cluster.tasks, filters, stale=stale)]
     tasks = list({task.id: task.value for listed in lists for task in listed}.values())
     ended = ended or "desired_state" in filters
     live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]

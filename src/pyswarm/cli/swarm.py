@@ -19,9 +19,6 @@ from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster
 
-HEARTBEAT_MIN_S = 0.01  # with less, healthy nodes miss their heartbeats and lose their tasks
-HEARTBEAT_MAX_S = 86400.0  # with more, a dead node practically never loses its tasks
-
 NODE_OPTIONS = with_options(
     click.option(
         "--advertise-addr",
@@ -32,7 +29,8 @@ NODE_OPTIONS = with_options(
     click.option(
         "--listen-addr",
         metavar="ADDRESS",
-        help="The address to listen at (default: 0.0.0.0:2377). Port 0 chooses a free port.",
+        help="The address to listen at (default: 0.0.0.0:2377, or the advertised address if that "
+        "has another port). Port 0 chooses a free port.",
     ),
     click.option(
         "--data-path-addr", metavar="ADDRESS", help="The address for traffic between tasks."
@@ -242,12 +240,13 @@ def _duration(ctx: click.Context, param: click.Parameter, value: str | None) -> 
 
 
 def _heartbeat(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
+    from pyswarm.model.validate import check_heartbeat_period
+
     period = _duration(ctx, param, value)
-    if period and not HEARTBEAT_MIN_S <= period <= HEARTBEAT_MAX_S:
-        raise click.BadParameter(
-            f"{value} is not between 10ms and 24h. A node is down after three periods without a "
-            "heartbeat; 0s selects the default of 5s."
-        )
+    try:
+        check_heartbeat_period(period or 0)
+    except InvalidArgument as error:
+        raise click.BadParameter("; ".join(filter(None, (error.message, error.hint)))) from None
     return period
 
 

@@ -20,9 +20,9 @@ from pyswarm.keywords import check_keywords
 from pyswarm.model import policies
 from pyswarm.model.auth import auth_header
 from pyswarm.model.keyword_rules import (
+    CAPABILITIES,
     ENDPOINT,
     FUNCTION,
-    LABELS,
     LOG_DRIVER,
     MODE,
     READY,
@@ -32,6 +32,7 @@ from pyswarm.model.keyword_rules import (
     Options,
     Rule,
     config,
+    contradiction,
     each,
     environment,
     generic_resources,
@@ -43,6 +44,7 @@ from pyswarm.model.keyword_rules import (
     optional,
     secret,
     sets,
+    user_labels,
 )
 from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE, TIMEZONE
 from pyswarm.model.objects import Config, Network, Secret
@@ -56,8 +58,8 @@ from pyswarm.model.parse import (
     parse_preference,
 )
 from pyswarm.model.resources import GenericResource, Platform
-from pyswarm.model.shares import shares_from_labels
-from pyswarm.model.spec_paths import Path, with_values
+from pyswarm.model.shares import SHARE_PREFIX, shares_from_labels
+from pyswarm.model.spec_paths import with_values
 from pyswarm.model.specs import (
     ConfigReference,
     ContainerSpec,
@@ -110,7 +112,8 @@ class ServiceOptions(TypedDict, total=False):
     Durations are seconds or strings (``"10s"``), and sizes are bytes or strings (``"512M"``).
     """
 
-    # If two keywords set the same field, the keyword that is declared later wins.
+    # If two keywords set the same field, the keyword that is declared later wins. A call is refused
+    # if that leaves the earlier keyword without any effect.
 
     image: Annotated[str, in_container("image", trimmed)]
     """The image. The default, ``"host"``, runs a program that is installed on the node."""
@@ -136,9 +139,10 @@ class ServiceOptions(TypedDict, total=False):
     """Supplementary groups of the user."""
     hostname: Annotated[str, in_container("hostname", trimmed)]
     """The host name of each task. It may be a template."""
-    labels: Annotated[Mapping[str, str], LABELS]
-    """Labels of the service."""
-    container_labels: Annotated[Mapping[str, str], in_container("labels")]
+    labels: Annotated[Mapping[str, str], user_labels("labels")]
+    """Labels of the service. An update keeps the reserved labels, which begin with ``pyswarm.`` or
+    ``com.docker.stack.``."""
+    container_labels: Annotated[Mapping[str, str], user_labels("task", "container", "labels")]
     """Labels of its containers."""
     mounts: Annotated[Sequence[str | Mount], in_container("mounts", each("mounts", parse_mount))]
     """Volumes and bind mounts, such as ``"data:/var/lib/data"`` or ``"./site:/srv:ro"``."""
@@ -176,10 +180,11 @@ class ServiceOptions(TypedDict, total=False):
     """Whether an init process forwards signals and reaps child processes."""
     hosts: Annotated[Sequence[str], in_container("hosts", trimmed)]
     """Additional lines of ``/etc/hosts``: ``"ADDRESS NAME"``."""
-    cap_add: Annotated[Sequence[str], in_container("capability_add")]
-    """Linux capabilities to add."""
-    cap_drop: Annotated[Sequence[str], in_container("capability_drop")]
-    """Linux capabilities to drop."""
+    cap_add: Annotated[Sequence[str], CAPABILITIES]
+    """Linux capabilities to add. An update keeps those that were added before, unless the list is
+    empty, and no longer drops these."""
+    cap_drop: Annotated[Sequence[str], CAPABILITIES]
+    """Linux capabilities to drop. An update merges them like ``cap_add``."""
     sysctls: Annotated[Mapping[str, str], in_container("sysctls")]
     """Kernel parameters of each task's namespaces."""
     dns: Annotated[DNSConfig, in_container("dns")]
@@ -212,9 +217,9 @@ class ServiceOptions(TypedDict, total=False):
     ]
     """The platforms that tasks may run on, such as ``"linux/amd64"``."""
     cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "limits", "reservations")]
-    """Sets both ``limit_cpu`` and ``reserve_cpu``."""
+    """Sets both ``limit_cpu`` and ``reserve_cpu``. One of them can override it."""
     memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "limits", "reservations")]
-    """Sets both ``limit_memory`` and ``reserve_memory``."""
+    """Sets both ``limit_memory`` and ``reserve_memory``. One of them can override it."""
     reserve_cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "reservations")]
     """The number of CPUs that a node must have free for each task."""
     reserve_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "reservations")]
@@ -309,7 +314,7 @@ def service_spec(name: str, **options: Unpack[ServiceOptions]) -> ServiceSpec:
     created.
 
     Raises:
-        InvalidArgument: a value is invalid.
+        InvalidArgument: a value is invalid, or two keywords contradict each other.
         UnknownKeyword: a keyword does not exist.
     """
     check_keywords(service_spec, options)
@@ -321,11 +326,24 @@ def service_spec(name: str, **options: Unpack[ServiceOptions]) -> ServiceSpec:
 
 def with_options(spec: ServiceSpec, options: Options) -> ServiceSpec:
     """Return ``spec`` changed by keywords of :class:`ServiceOptions`. All other fields stay."""
-    values: dict[Path, object] = {}
-    for key in sorted(options, key=_POSITIONS.__getitem__):
-        rule = KEYWORDS[key]
-        values |= dict.fromkeys(rule.paths, rule.compute(spec, options, key))
-    return shares_from_labels(with_values(spec, values))
+    ordered = sorted(options, key=_POSITIONS.__getitem__)
+    wanted = {key: KEYWORDS[key].values(spec, options, key) for key in ordered}
+    winners = {path: key for key in ordered for path in wanted[key]}
+    values = {path: wanted[key][path] for path, key in winners.items()}
+    for key in ordered:
+        overridden = [
+            path
+            for path, content in wanted[key].items()
+            if winners[path] != key and content != values[path]
+        ]
+        if overridden and key not in winners.values():
+            raise contradiction(key, winners[overridden[0]])
+    labelled = with_values(spec, values)
+    result = shares_from_labels(labelled)
+    before, after = (built.task.resources.reservations.generic for built in (labelled, result))
+    if "generic" in options and any(resource not in after for resource in before):
+        raise contradiction("generic", f"a label that begins with {SHARE_PREFIX}")
+    return result
 
 
 KEYWORDS: dict[str, Rule] = {

@@ -1,10 +1,11 @@
 """Changes a service's spec by keywords: ``update(image="v2", env_add={"A": "1"})``.
 
-Each keyword that ``services.create`` accepts replaces the corresponding field. Other fields are
-unchanged. In addition, Docker's add and remove options (``env_add``, ``publish_rm``) change single
-entries of a list or mapping. Entries are identified by a *key*: the name of a variable, the target
-of a mount, the published port. Adding an entry whose key exists replaces the old entry, in the
-lists where Docker does so too. Removals are applied first, so one update can rotate a secret:
+Each keyword that ``services.create`` accepts replaces the corresponding field, except that
+``cap_add`` and ``cap_drop`` are merged with the current capabilities. Other fields are unchanged.
+In addition, Docker's add and remove options (``env_add``, ``publish_rm``) change single entries of
+a list or mapping. Entries are identified by a *key*, such as the name of a variable or the target
+of a mount. Adding an entry whose key exists replaces the old entry, in the lists where Docker does
+so too. Removals are applied first, so one update can rotate a secret:
 ``secret_rm=["key"]``, ``secret_add=[{"source": "key_v2", "target": "key"}]``.
 
 Contradictions are rejected before anything changes: an entry both removed and added unchanged, a
@@ -14,7 +15,7 @@ duplicate, a list given both as a whole and by these options, or the removal of 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Annotated, Any, TypeAlias, TypedDict, get_type_hints
 
 import attrs
@@ -32,12 +33,28 @@ from pyswarm.model.build import (
     ServiceOptions,
     with_options,
 )
-from pyswarm.model.keyword_rules import config, environment, network, reference, secret
+from pyswarm.model.keyword_rules import config, contradiction, network, secret
+from pyswarm.model.list_options import (
+    ListOption,
+    Present,
+    describe_key,
+    generic_entries,
+    pair_entries,
+    reference_option,
+    removed_mounts,
+    removed_networks,
+    removed_ports,
+    single_entry,
+    ulimit_entries,
+    variable_entries,
+    variable_name,
+)
+from pyswarm.model.objects import Endpoint
 from pyswarm.model.parse import check_port_count, parse_mount, parse_ports, parse_preference
 from pyswarm.model.references import reference_parts, with_id_and_name
 from pyswarm.model.resources import GenericResource
-from pyswarm.model.shares import parse_reservation
-from pyswarm.model.spec_paths import Path, value_at, with_values
+from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels, shares_from_labels
+from pyswarm.model.spec_paths import value_at, with_values, without_empty_part
 from pyswarm.model.specs import (
     ConfigReference,
     Mount,
@@ -48,7 +65,6 @@ from pyswarm.model.specs import (
     Ulimit,
 )
 from pyswarm.model.states import FailureAction, UpdateOrder
-from pyswarm.model.strings import trimmed
 
 Names: TypeAlias = Sequence[str] | str
 Pairs: TypeAlias = Mapping[str, str] | Sequence[str] | str
@@ -61,25 +77,34 @@ class ListEdits(TypedDict, total=False):
 
     env_add: Annotated[
         Environment | str,
-        ListOption("environment variable", "env", _variable, _variable_name, accepts_pairs=True),
+        ListOption(
+            "environment variable", "env", variable_entries, variable_name, accepts_pairs=True
+        ),
     ]
     """Environment variables to set."""
-    env_rm: Names
-    """Names of environment variables to remove."""
-    label_add: Annotated[Pairs, ListOption("label", "labels", _pair, _first, is_mapping=True)]
+    env_rm: Environment | str
+    """Environment variables to remove: ``NAME``, or ``NAME=VALUE``."""
+    label_add: Annotated[
+        Pairs, ListOption("label", "labels", pair_entries, itemgetter(0), is_mapping=True)
+    ]
     """Labels of the service to set."""
-    label_rm: Names
-    """Keys of labels to remove."""
+    label_rm: Pairs
+    """Labels to remove: ``KEY``, or ``KEY=VALUE``."""
     container_label_add: Annotated[
-        Pairs, ListOption("container label", "container_labels", _pair, _first, is_mapping=True)
+        Pairs,
+        ListOption(
+            "container label", "container_labels", pair_entries, itemgetter(0), is_mapping=True
+        ),
     ]
     """Labels of the containers to set."""
-    container_label_rm: Names
-    """Keys of container labels to remove."""
-    sysctl_add: Annotated[Pairs, ListOption("sysctl", "sysctls", _pair, _first, is_mapping=True)]
+    container_label_rm: Pairs
+    """Container labels to remove: ``KEY``, or ``KEY=VALUE``."""
+    sysctl_add: Annotated[
+        Pairs, ListOption("sysctl", "sysctls", pair_entries, itemgetter(0), is_mapping=True)
+    ]
     """Kernel parameters to set."""
-    sysctl_rm: Names
-    """Names of kernel parameters to remove."""
+    sysctl_rm: Pairs
+    """Kernel parameters to remove: ``NAME``, or ``NAME=VALUE``."""
     constraint_add: Annotated[Names, ListOption("constraint", "constraints")]
     """Constraints to add."""
     constraint_rm: Names
@@ -89,8 +114,7 @@ class ListEdits(TypedDict, total=False):
         ListOption(
             "placement preference",
             "preferences",
-            _single_entry(parse_preference),
-            removed=parse_preference,
+            single_entry(parse_preference),
         ),
     ]
     """Placement preferences to add."""
@@ -102,8 +126,8 @@ class ListEdits(TypedDict, total=False):
             "published port",
             "ports",
             parse_ports,
-            _port_key,
-            _removed_port,
+            attrgetter("target_port", "protocol"),
+            removed_ports,
             field="ports",
             is_value=False,
             replaces=False,
@@ -111,24 +135,30 @@ class ListEdits(TypedDict, total=False):
     ]
     """Ports to publish."""
     publish_rm: Ports
-    """Ports to stop publishing, by their target port and protocol."""
+    """Ports to stop publishing. ``"8080:80"`` removes that port, and ``80`` all ports with that
+    target."""
     mount_add: Annotated[
         Sequence[str | Mount] | str | Mount,
         ListOption(
-            "mount", "mounts", _single_entry(parse_mount), _target, _removed_mount, is_value=False
+            "mount",
+            "mounts",
+            single_entry(parse_mount),
+            attrgetter("target"),
+            removed_mounts,
+            is_value=False,
         ),
     ]
     """Mounts to add. Each replaces a mount with the same target."""
-    mount_rm: Names
-    """Targets of mounts to remove."""
+    mount_rm: Sequence[str | Mount] | str | Mount
+    """Mounts to remove: their targets, or the mounts as they were added."""
     network_add: Annotated[
         Sequence[NetworkLike] | NetworkLike,
         ListOption(
             "network",
             "networks",
-            _single_entry(network),
-            _target,
-            _removed_network,
+            single_entry(network),
+            attrgetter("target"),
+            removed_networks,
             is_value=False,
             replaces=False,
         ),
@@ -136,14 +166,14 @@ class ListEdits(TypedDict, total=False):
     """Networks to attach."""
     network_rm: Sequence[NetworkLike] | NetworkLike
     """Networks to detach."""
-    secret_add: Annotated[Sequence[SecretLike] | SecretLike, _references("secret", secret)]
+    secret_add: Annotated[Sequence[SecretLike] | SecretLike, reference_option("secret", secret)]
     """Secrets to add."""
     secret_rm: Sequence[SecretLike] | SecretLike
-    """Secrets to remove."""
-    config_add: Annotated[Sequence[ConfigLike] | ConfigLike, _references("config", config)]
+    """Secrets to remove. With a target, the secret's other files stay."""
+    config_add: Annotated[Sequence[ConfigLike] | ConfigLike, reference_option("config", config)]
     """Configs to add."""
     config_rm: Sequence[ConfigLike] | ConfigLike
-    """Configs to remove."""
+    """Configs to remove. With a target, the config's other files stay."""
     group_add: Annotated[Names, ListOption("group", "groups")]
     """Supplementary groups to add."""
     group_rm: Names
@@ -166,18 +196,20 @@ class ListEdits(TypedDict, total=False):
     """Resolver options to remove."""
     ulimit_add: Annotated[
         Sequence[str | Ulimit] | str | Ulimit,
-        ListOption("ulimit", "ulimits", _ulimit, attrgetter("name")),
+        ListOption("ulimit", "ulimits", ulimit_entries, attrgetter("name")),
     ]
     """Resource limits to set, such as ``"nofile=1024:2048"``."""
-    ulimit_rm: Names
-    """Names of resource limits to remove."""
+    ulimit_rm: Sequence[str | Ulimit] | str | Ulimit
+    """Resource limits to remove: their names, or the limits as they were added."""
     generic_resource_add: Annotated[
         Mapping[str, float] | Sequence[str | GenericResource] | str,
-        ListOption("generic resource", "generic", _generic, attrgetter("kind"), accepts_pairs=True),
+        ListOption(
+            "generic resource", "generic", generic_entries, attrgetter("kind"), accepts_pairs=True
+        ),
     ]
     """Generic resources to reserve, such as ``"gpu=2"``, or ``"gpu=0.25"`` for a share."""
-    generic_resource_rm: Names
-    """Kinds of generic resources to stop reserving."""
+    generic_resource_rm: Mapping[str, float] | Sequence[str | GenericResource] | str
+    """Generic resources to stop reserving: ``"gpu"``, or ``"gpu=2"``."""
 
 
 @exported_by("pyswarm.model")
@@ -206,10 +238,12 @@ def changed(
     changes: Mapping[str, Any],
     *,
     network_id: Callable[[str], str] = lambda name: name,
+    endpoint: Endpoint | None = None,
 ) -> ServiceSpec:
     """Return ``spec`` changed by keywords of :class:`ServiceChanges`.
 
-    ``network_id`` returns the id of a network from its name or id.
+    ``network_id`` returns the id of a network from its name or id. With the service's ``endpoint``,
+    a port can also be removed by the number that the swarm chose for it.
 
     Raises:
         InvalidArgument: a value is invalid, or two keywords contradict each other.
@@ -223,174 +257,24 @@ def changed(
     force = plain.pop("force", False)
     if not isinstance(force, bool):
         raise InvalidArgument(f"force must be True or False, not {force!r}")
-    options = {key if key in KEYWORDS else f"update_{key}": plain[key] for key in plain}
-    spec = with_options(apply_list_edits(spec, edits, network_id=network_id), options)
+    options: dict[str, Any] = {}
+    for key, argument in plain.items():
+        if key not in KEYWORDS and plain.get(f"update_{key}", argument) != argument:
+            raise contradiction(key, f"update_{key}")
+        options[key if key in KEYWORDS else f"update_{key}"] = argument
+    edited = apply_list_edits(spec, edits, network_id=network_id, endpoint=endpoint)
+    result = with_options(edited, options)
+    for key in options:
+        part, *names = KEYWORDS[key].paths[0]
+        for name in names if part == "labels" else ():
+            if edited.labels.get(name) not in (spec.labels.get(name), result.labels.get(name)):
+                raise contradiction(key, f"the change of the label {name}")
     if force:
-        spec = with_options(spec, {"force_update": spec.task.force_update + 1})
-    return spec
+        return with_options(result, {"force_update": result.task.force_update + 1})
+    return result
 
 
 # -- the add and remove options
-
-
-def _text(item: Any) -> tuple[str]:
-    if not isinstance(item, str) or not item:
-        raise InvalidArgument(f"expected a string, not {item!r}")
-    return (item,)
-
-
-def _pair(item: Any) -> tuple[tuple[str, str]]:
-    if isinstance(item, str):
-        key, _, content = item.partition("=")
-        item = (key, content)
-    elif isinstance(item, Mapping):
-        raise TypeError("a mapping is not a pair")  # unpacking it would yield its keys
-    key, content = item
-    if not isinstance(key, str) or not isinstance(content, str) or not key:
-        raise InvalidArgument(f"expected KEY=VALUE, not {item!r}")
-    return ((key, content),)
-
-
-def _variable(item: Any) -> tuple[str, ...]:
-    if isinstance(item, tuple):
-        item = environment({item[0]: item[1]})[0]
-    if not isinstance(item, str) or not item.partition("=")[0]:
-        raise InvalidArgument(f"expected NAME=VALUE, not {item!r}")
-    return (item,)
-
-
-def _port_key(port: PortConfig) -> Any:
-    return (port.target_port, port.protocol)
-
-
-def _removed_port(item: Any) -> Any:
-    (port,) = parse_ports(item)
-    return _port_key(port)
-
-
-def _removed_mount(item: Any) -> str:
-    return item.target if isinstance(item, Mount) else str(item)
-
-
-def _removed_name(item: Any) -> str:
-    """Return the name of a secret or config, from a name, an object or a handle."""
-    if isinstance(item, (SecretReference, ConfigReference)):
-        return reference_parts(item).name
-    if isinstance(item, str):
-        return trimmed(item)
-    return str(reference(item)[1])
-
-
-def _removed_network(item: Any) -> str:
-    return network(item).target
-
-
-def _ulimit(item: Any) -> tuple[Ulimit]:
-    if isinstance(item, Ulimit):
-        return (item,)
-    name, _, amounts = str(item).partition("=")
-    soft, _, hard = amounts.partition(":")
-    try:
-        return (Ulimit(name, int(soft), int(hard or soft)),)
-    except ValueError:
-        raise InvalidArgument(
-            f"invalid ulimit: {item!r}", hint='write it like "nofile=1024:2048"'
-        ) from None
-
-
-def _generic(item: Any) -> tuple[GenericResource]:
-    if isinstance(item, GenericResource):
-        return (item,)
-    kind, count = item if isinstance(item, tuple) else str(item).partition("=")[::2]
-    try:
-        return (parse_reservation(kind, count),)
-    except InvalidArgument:
-        raise InvalidArgument(
-            f"invalid generic resource: {item!r}", hint='write it like "gpu=2" or "gpu=0.25"'
-        ) from None
-
-
-def _identity(item: Any) -> Any:
-    return item
-
-
-def _first(pair: Any) -> Any:
-    return pair[0]
-
-
-def _single_entry(parse: Callable[[Any], object]) -> Callable[[Any], tuple[object]]:
-    return lambda item: (parse(item),)
-
-
-def _variable_name(item: str) -> str:
-    return item.partition("=")[0]
-
-
-def _target(item: Any) -> Any:
-    return item.target
-
-
-@attrs.frozen
-class ListOption:
-    """A list or mapping of a spec whose entries can be added and removed.
-
-    ``keyword`` sets the whole list. If ``field`` is given, ``keyword`` sets an enclosing object,
-    and the list is that object's ``field``. ``what`` names an entry in error messages. ``parse``
-    converts an argument to entries, ``key`` returns the key of an entry, and ``removed`` returns
-    the key that an argument of the remove option names.
-
-    With ``is_value``, removing and adding the same key is always an error. Without it, this is an
-    error only if the entry would not change. With ``replaces``, an added entry replaces the entry
-    that has the same key.
-
-    ``is_mapping`` means that the spec stores a mapping. ``accepts_pairs`` means that it stores a
-    list, whose entries the caller may give as a mapping of keys to values.
-    """
-
-    what: str
-    keyword: str
-    parse: Callable[[Any], Iterable[Any]] = _text
-    key: Callable[[Any], Any] = _identity
-    removed: Callable[[Any], Any] = _identity
-    field: str = ""
-    is_value: bool = True
-    is_mapping: bool = False
-    replaces: bool = True
-    accepts_pairs: bool = False
-
-    @property
-    def path(self) -> Path:
-        """The path of the list in the spec."""
-        (path,) = KEYWORDS[self.keyword].paths
-        return (*path, self.field) if self.field else path
-
-    def entries(self, item: Any) -> tuple[Any, ...]:
-        """Convert an argument to entries. Raises ``InvalidArgument`` if it is invalid."""
-        try:
-            return tuple(self.parse(item))
-        except (TypeError, ValueError, AttributeError):
-            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
-
-    def removal_key(self, item: Any) -> Any:
-        """Return the key of an entry to remove."""
-        try:
-            key = self.removed(item)
-            dict.fromkeys((key,))  # raises TypeError unless it is hashable
-        except (TypeError, ValueError, AttributeError):
-            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
-        return key
-
-
-def _references(kind: str, parse: Callable[[Any], object]) -> ListOption:
-    return ListOption(
-        kind,
-        f"{kind}s",
-        _single_entry(parse),
-        lambda ref: reference_parts(ref).name,
-        _removed_name,
-        is_value=False,
-        replaces=False,
-    )
 
 
 LIST_OPTIONS: dict[str, ListOption] = {
@@ -410,19 +294,19 @@ def split_list_edits(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[s
     for key in edits:
         whole_keyword = LIST_OPTIONS[_name(key)].keyword
         if whole_keyword in plain:
-            raise InvalidArgument(
-                f"{whole_keyword} and {key} contradict each other",
-                hint="pass either the whole list, or the entries to add and remove",
-            )
+            hint = "pass either the whole list, or the entries to add and remove"
+            raise contradiction(whole_keyword, key, hint)
     return plain, edits
 
 
 def apply_list_edits(
-    spec: ServiceSpec, edits: Mapping[str, Any], *, network_id: Callable[[str], str] = _identity
+    spec: ServiceSpec,
+    edits: Mapping[str, Any],
+    *,
+    network_id: Callable[[str], str] = lambda name: name,
+    endpoint: Endpoint | None = None,
 ) -> ServiceSpec:
-    """Return ``spec`` with entries removed and added.
-
-    ``network_id`` returns the id of a network from its name or id.
+    """Return ``spec`` with entries removed and added. The keywords are those of :func:`changed`.
 
     Raises:
         InvalidArgument: a value is invalid, or two options contradict each other.
@@ -430,24 +314,27 @@ def apply_list_edits(
     """
     for name in dict.fromkeys(_name(key) for key in edits):
         option = LIST_OPTIONS[name]
-        removed = [option.removal_key(item) for item in _items(edits.get(f"{name}_rm", ()))]
-        argument = edits.get(f"{name}_add", ())
-        if isinstance(argument, Mapping) and (option.is_mapping or option.accepts_pairs):
-            argument = argument.items()
-        items = _items(argument)
+        to_remove, to_add = (
+            _arguments(option, edits.get(f"{name}_{action}", ())) for action in ("rm", "add")
+        )
         if name == "publish":
-            check_port_count(items)
-        added = [entry for item in items for entry in option.entries(item)]
+            check_port_count(to_remove)
+            check_port_count(to_add)
+        # A share that was added as a label is stored as a reservation.
+        removes_share = name == "label" and any(SHARE_PREFIX in str(item) for item in to_remove)
+        if removes_share:
+            spec = shares_as_labels(spec)
+        by_key: dict[Any, list[Any]] = {}
+        for entry in _current_entries(spec, option):
+            by_key.setdefault(option.key(entry), []).append(entry)
+        present = Present(by_key, network_id, endpoint.ports if endpoint else ())
+        removals = [removal for item in to_remove for removal in option.removals(item, present)]
+        added = [entry for item in to_add for entry in option.entries(item)]
         if name == "network":
-            # A network that is not attached keeps the name that the caller used, so that the error
-            # message shows that name.
-            attached = {option.key(entry) for entry in _current_entries(spec, option)}
-            removed = [
-                network_id(target) if network_id(target) in attached else target
-                for target in removed
-            ]
             added = [attrs.evolve(entry, target=network_id(entry.target)) for entry in added]
-        spec = _apply_option(spec, option, removed, added)
+        spec = _apply_option(spec, option, _removed_entries(spec, option, removals), added)
+        if removes_share:
+            spec = shares_from_labels(spec)
     return spec
 
 
@@ -470,13 +357,32 @@ def _items(content: Any) -> list[Any]:
     return list(content)
 
 
+def _arguments(option: ListOption, content: Any) -> list[Any]:
+    """Like :func:`_items`, but a mapping stands for its pairs if the option takes pairs."""
+    if isinstance(content, Mapping) and (option.is_mapping or option.accepts_pairs):
+        return list(content.items())
+    return _items(content)
+
+
+def _removed_entries(
+    spec: ServiceSpec, option: ListOption, removals: list[tuple[str, list[Any]]]
+) -> dict[Any, None]:
+    """Return the entries to remove, after checking that each removal names some."""
+    seen: set[str] = set()
+    for description, entries in removals:
+        if not entries:
+            raise NotFound(f"service {spec.name} has no {option.what} {description}")
+        if description in seen:
+            raise InvalidArgument(f"{option.what} {description} is removed twice")
+        seen.add(description)
+    return dict.fromkeys(entry for _, entries in removals for entry in entries)
+
+
 def _apply_option(
-    spec: ServiceSpec, option: ListOption, removed: list[Any], added: list[Any]
+    spec: ServiceSpec, option: ListOption, removed: dict[Any, None], added: list[Any]
 ) -> ServiceSpec:
-    present = _current_entries(spec, option)
-    _check(spec, option, present, removed, added)
-    removed_keys = dict.fromkeys(removed)
-    kept = [item for item in present if option.key(item) not in removed_keys]
+    kept = [item for item in _current_entries(spec, option) if item not in removed]
+    _check_added(option, kept, removed, added)
     for item in added:
         key = option.key(item)
         position = next((i for i, entry in enumerate(kept) if option.key(entry) == key), None)
@@ -487,44 +393,37 @@ def _apply_option(
         else:
             kept.append(item)
     content = dict(kept) if option.is_mapping else tuple(kept)
-    return with_values(spec, {option.path: content})
+    spec = with_values(spec, {option.path: content})
+    return without_empty_part(spec, option.path[:-1]) if removed else spec
 
 
-def _check(
-    spec: ServiceSpec, option: ListOption, present: list[Any], removed: list[Any], added: list[Any]
+def _check_added(
+    option: ListOption, kept: list[Any], removed: dict[Any, None], added: list[Any]
 ) -> None:
-    """Refuse contradictions before anything is changed."""
-    keys = dict.fromkeys(option.key(item) for item in present)
-    for key in removed:
-        if key not in keys:
-            raise NotFound(f"service {spec.name} has no {option.what} {_format_key(key)}")
-        if removed.count(key) > 1:
-            raise InvalidArgument(f"{option.what} {_format_key(key)} is removed twice")
-    removed_keys = dict.fromkeys(removed)
+    """Refuse entries that contradict each other, or the removals."""
+    removed_keys = dict.fromkeys(map(option.key, removed))
     seen: list[Any] = []
     for item in added:
         key = option.key(item)
         if item in seen or (option.replaces and key in map(option.key, seen)):
-            raise InvalidArgument(f"{option.what} {_format_key(key)} is added twice")
+            raise InvalidArgument(f"{option.what} {describe_key(key)} is added twice")
         if key in removed_keys and (
-            option.is_value or item in present or _is_same_reference(item, key, present)
+            option.is_value or item in removed or _is_same_reference(item, key, removed)
         ):
             raise InvalidArgument(
-                f"{option.what} {_format_key(key)} is both removed and added",
+                f"{option.what} {describe_key(key)} is both removed and added",
                 hint="to change it, only add it; to rotate a secret, add one with a different name",
             )
+        if option.what == "network" and key in map(option.key, kept):
+            raise InvalidArgument(f"service is already attached to network {key}")
         seen.append(item)
-    if option.what == "network":
-        for item in added:
-            if item.target in keys and item.target not in removed_keys:
-                raise InvalidArgument(f"service is already attached to network {item.target}")
 
 
-def _is_same_reference(item: Any, key: Any, present: list[Any]) -> bool:
+def _is_same_reference(item: Any, key: Any, entries: Iterable[Any]) -> bool:
     """Return whether a reference by name equals an existing reference, which also has an id."""
     return isinstance(item, (SecretReference, ConfigReference)) and _normalized_reference(
         item, key
-    ) in [_normalized_reference(entry, key) for entry in present]
+    ) in [_normalized_reference(entry, key) for entry in entries]
 
 
 def _normalized_reference(ref: Any, name: str) -> Any:
@@ -539,11 +438,3 @@ def _current_entries(spec: ServiceSpec, option: ListOption) -> list[Any]:
         raise InvalidArgument(f"service {spec.name} has no containers to change")
     content = value_at(spec, option.path) or {}
     return list(content.items() if option.is_mapping else content)
-
-
-def _format_key(key: Any) -> str:
-    if isinstance(key, Preference):
-        return f"spread={key.spread}"
-    if isinstance(key, tuple):
-        return f"{key[0]}/{key[1]}"
-    return str(key)

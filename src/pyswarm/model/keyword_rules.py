@@ -16,7 +16,7 @@ import attrs
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.functions import service_command
 from pyswarm.model.host_ports import AUTO, auto_order
-from pyswarm.model.label_settings import own_settings
+from pyswarm.model.labels import with_user_labels
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
 from pyswarm.model.probes import parse_ready
@@ -25,6 +25,7 @@ from pyswarm.model.spec_paths import Path, value_at
 from pyswarm.model.specs import (
     MODE_WORDS,
     ConfigReference,
+    ContainerSpec,
     EndpointSpec,
     Global,
     GlobalJob,
@@ -50,10 +51,24 @@ class Rule:
     """The fields that a keyword sets, and how their new value is computed.
 
     ``compute`` receives the current spec, all arguments of the call, and the keyword's own name.
+    It returns the value of all fields, or with ``is_per_path`` one value for each.
     """
 
     paths: tuple[Path, ...]
-    compute: Callable[[ServiceSpec, Options, str], object]
+    compute: Callable[[ServiceSpec, Options, str], Any]
+    is_per_path: bool = False
+
+    def values(self, spec: ServiceSpec, options: Options, key: str) -> dict[Path, object]:
+        """Return the new value of each field."""
+        result = self.compute(spec, options, key)
+        if self.is_per_path:
+            return dict(zip(self.paths, result, strict=True))
+        return dict.fromkeys(self.paths, result)
+
+
+def contradiction(first: str, second: str, hint: str = "pass only one of them") -> InvalidArgument:
+    """Return the error for two arguments that cannot both have their effect."""
+    return InvalidArgument(f"{first} and {second} contradict each other", hint=hint)
 
 
 # -- keywords that set their fields alone
@@ -89,7 +104,15 @@ def in_resources(field: str, convert: Convert, *parts: str) -> Rule:
 
 def label(name: str, convert: Convert = str) -> Rule:
     """Return the rule for a setting that is stored as a label of the service. None removes it."""
-    return _converting(optional(convert), ("labels", name))
+
+    def compute(spec: ServiceSpec, options: Options, key: str) -> object:
+        text = optional(convert)(options[key])
+        # The current value is no contradiction: callers often pass on the labels that they read.
+        if options.get("labels", {}).get(name) not in (None, text, spec.labels.get(name)):
+            raise contradiction(key, f"the label {name}")
+        return text
+
+    return Rule((("labels", name),), compute)
 
 
 # -- conversions of arguments
@@ -182,14 +205,13 @@ def _object(handle: Any) -> Any:
 # -- keywords that set a part of the spec together
 
 
-def _labels(spec: ServiceSpec, options: Options, key: str) -> object:
-    """Replace the user's labels, and keep the labels that are settings."""
-    labels = options[key]
-    if not isinstance(labels, Mapping):
-        raise InvalidArgument(
-            f"labels must be a mapping of strings to strings, not {shown(labels)}"
-        )
-    return {**own_settings(spec.labels), **labels}
+def user_labels(*path: str) -> Rule:
+    """Return the rule that replaces the labels at ``path``, and keeps the reserved labels."""
+
+    def compute(spec: ServiceSpec, options: Options, key: str) -> object:
+        return with_user_labels(value_at(spec, path) or {}, options[key])
+
+    return Rule((path,), compute)
 
 
 def _function(spec: ServiceSpec, options: Options, key: str) -> object:
@@ -207,21 +229,32 @@ def _ready(spec: ServiceSpec, options: Options, key: str) -> object:
 def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
     current = spec.mode
     mode = options.get("mode", MODE_WORDS[type(current)])
+    word = MODE_WORDS[type(mode)] if isinstance(mode, ServiceMode) else mode
+    if word not in MODE_WORDS.values():
+        raise InvalidArgument(
+            f"invalid mode {mode!r}: replicated, global, replicated-job or global-job"
+        )
+    if "replicas" in options and word.startswith("global"):
+        raise InvalidArgument(f"replicas can only be used with replicated modes, not {word!r}")
+    if "max_concurrent" in options and word != "replicated-job":
+        raise InvalidArgument(
+            f"max_concurrent can only be used with the mode 'replicated-job', not {word!r}",
+            hint="update_parallelism limits how many tasks of a service are replaced at once",
+        )
     if isinstance(mode, ServiceMode):
+        replicas = "total_completions" if isinstance(mode, ReplicatedJob) else "replicas"
+        for keyword, field in (("replicas", replicas), ("max_concurrent", "max_concurrent")):
+            if keyword in options and options[keyword] != getattr(mode, field):
+                raise contradiction(f"mode={mode!r}", keyword, f"write mode={word!r}")
         return mode
     if mode == "replicated":
         return Replicated(options.get("replicas", getattr(current, "replicas", 1)))
     if mode == "replicated-job":
-        completions = getattr(current, "total_completions", None)
-        replicas = options.get("replicas", 1 if completions is None else completions)
-        at_once = options.get("max_concurrent", getattr(current, "max_concurrent", replicas))
-        return ReplicatedJob(at_once, replicas)
-    if mode not in ("global", "global-job"):
-        raise InvalidArgument(
-            f"invalid mode {mode!r}: replicated, global, replicated-job or global-job"
-        )
-    if "replicas" in options:
-        raise InvalidArgument(f"replicas can only be used with replicated modes, not {mode!r}")
+        if isinstance(current, ReplicatedJob):
+            at_once = options.get("max_concurrent", current.max_concurrent)
+            return ReplicatedJob(at_once, options.get("replicas", current.total_completions))
+        completions = options.get("replicas", 1)
+        return ReplicatedJob(options.get("max_concurrent", completions), completions)
     return Global() if mode == "global" else GlobalJob()
 
 
@@ -241,8 +274,43 @@ def _log_driver(spec: ServiceSpec, options: Options, key: str) -> object:
     if not isinstance(driver, LogDriver | None):  # a name keeps the current options
         driver = attrs.evolve(spec.task.log_driver or LogDriver(), name=driver)
     if "log_options" in options:
+        if getattr(options.get("log_driver"), "options", None) not in (
+            None,
+            {},
+            options["log_options"],
+        ):
+            raise contradiction("the options of log_driver", "log_options")
         return attrs.evolve(driver or LogDriver(), options=options["log_options"])
     return driver
+
+
+def _capabilities(spec: ServiceSpec, options: Options, key: str) -> tuple[object, object]:
+    """Merge ``cap_add`` and ``cap_drop`` with the current lists. An empty argument clears its
+    list."""
+    container = spec.task.container or ContainerSpec("")
+    current = {"cap_add": container.capability_add, "cap_drop": container.capability_drop}
+    given = {name: tuple(_elements(name, options.get(name, ()))) for name in current}
+    for name in _in_both(*given.values()):
+        if name not in _in_both(*current.values()):
+            raise contradiction("cap_add", "cap_drop", f"either add or drop {name}")
+
+    def merged(own: str, other: str) -> tuple[object, ...]:
+        if own in options and not given[own]:
+            return ()
+        moved = set(map(_capability, given[other])) - set(map(_capability, given[own]))
+        kept = [entry for entry in current[own] if _capability(entry) not in moved]
+        known = set(map(_capability, kept))
+        return (*kept, *(entry for entry in given[own] if _capability(entry) not in known))
+
+    return merged("cap_add", "cap_drop"), merged("cap_drop", "cap_add")
+
+
+def _capability(name: object) -> str:
+    return str(name).upper().removeprefix("CAP_")
+
+
+def _in_both(added: Iterable[object], dropped: Iterable[object]) -> list[str]:
+    return sorted(set(map(_capability, added)) & set(map(_capability, dropped)))
 
 
 def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
@@ -273,7 +341,11 @@ def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
     return Rule((path,), compute)
 
 
-LABELS: Rule = Rule((("labels",),), _labels)
+CAPABILITIES: Rule = Rule(
+    (("task", "container", "capability_add"), ("task", "container", "capability_drop")),
+    _capabilities,
+    is_per_path=True,
+)
 FUNCTION: Rule = Rule((("task", "container", "command"),), _function)
 READY: Rule = Rule((("task", "container", "healthcheck"),), _ready)
 MODE: Rule = Rule((("mode",),), _mode)

@@ -1,4 +1,4 @@
-"""Immutable dicts for labels and options: hashable, and safe to share.
+"""Labels: how they are stored, which of them are reserved, and how filters select by them.
 
 Values of the model must not contain anything mutable, and a hundred thousand tasks should share one
 empty dict. So every mapping in the model is converted to a :class:`FrozenDict`.
@@ -6,8 +6,10 @@ empty dict. So every mapping in the model is converted to a :class:`FrozenDict`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypeVar
+
+from pyswarm.errors import InvalidArgument, shown
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -46,3 +48,47 @@ no_labels: Labels = FrozenDict()
 
 NAMESPACE = "com.docker.stack.namespace"
 """The label of every object in a stack; its value is the stack's name."""
+
+RESERVED_PREFIXES = ("pyswarm.", "com.docker.stack.")
+"""Labels with these prefixes hold settings, such as taints, priorities and stack membership."""
+
+
+def with_user_labels(current: Labels, labels: Labels) -> dict[str, str]:
+    """Return ``labels`` together with the reserved labels of ``current`` that it does not set.
+
+    Every method that replaces the labels of an object uses this, so that no setting is lost.
+    """
+    if not isinstance(labels, Mapping):
+        raise InvalidArgument(
+            f"labels must be a mapping of strings to strings, not {shown(labels)}"
+        )
+    reserved = {key: text for key, text in current.items() if key.startswith(RESERVED_PREFIXES)}
+    return {**reserved, **labels}
+
+
+LabelFilter: TypeAlias = str | Iterable[str] | Mapping[str, str]
+"""``"KEY"``, ``"KEY=VALUE"``, a list of such alternatives, or a mapping of labels that must all be
+present with exactly these values."""
+
+
+def has_label(labels: Labels, wanted: str) -> bool:
+    """Return whether the labels meet ``KEY=VALUE`` or ``KEY``. As in Docker, ``KEY=`` is the same
+    as ``KEY``."""
+    key, _, value = wanted.partition("=")
+    return key in labels and (not value or labels[key] == value)
+
+
+def label_matcher(wanted: LabelFilter) -> Callable[[Labels], bool]:
+    """Return a function that tells whether labels meet a filter. An empty list or mapping matches
+    nothing. Raises ``InvalidArgument`` for a filter of another type."""
+    if isinstance(wanted, Mapping) and wanted:
+        required = {str(key): str(value) for key, value in wanted.items()}.items()
+        return lambda labels: all(labels.get(key) == value for key, value in required)
+    is_list = isinstance(wanted, Iterable) and not isinstance(wanted, str)
+    alternatives: list[Any] = [*wanted] if is_list else [wanted]
+    if not all(isinstance(alternative, str) for alternative in alternatives):
+        raise InvalidArgument(
+            f"label must be a string, a list of strings or a mapping, not {shown(wanted)}",
+            hint='write label="key", label="key=value" or label={"key": "value"}',
+        )
+    return lambda labels: any(has_label(labels, alternative) for alternative in alternatives)

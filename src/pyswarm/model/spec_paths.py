@@ -55,6 +55,13 @@ def with_values(spec: T, values: Mapping[Path, object]) -> T:
     return result
 
 
+def without_empty_part(spec: T, path: Path) -> T:
+    """Return ``spec`` without the optional part at ``path``, if nothing is set in that part."""
+    if path and path[-1] in _EMPTY_PARTS and value_at(spec, path) == _EMPTY_PARTS[path[-1]]:
+        return with_values(spec, {path: None})
+    return spec
+
+
 def _empty(name: str) -> object:
     if name not in _EMPTY_PARTS:
         raise InvalidArgument(f"the service has no {name} to change")

@@ -43,6 +43,9 @@ MEMORY_MIN = 4 * 1024 * 1024
 DNS_NAME_MAX = 63  # a label of a DNS name
 NAME_MAX = 64
 CERT_EXPIRY_MIN = 3600.0
+HEARTBEAT_MIN_S = 0.01  # with less, healthy nodes miss their heartbeats and lose their tasks
+HEARTBEAT_MAX_S = 86400.0  # with more, a dead node practically never loses its tasks
+NEGATIVE_HEARTBEAT = "heartbeat time period cannot be a negative duration"
 
 _dns_name = re.compile(r"[a-zA-Z0-9](?:[-_]*[A-Za-z0-9])*")
 _free_name = re.compile(r"[a-zA-Z0-9]+(?:[a-zA-Z0-9\-_.]*[a-zA-Z0-9])?")
@@ -192,10 +195,23 @@ def validate_swarm_spec(spec: SwarmSpec) -> None:
         if external.protocol != "cfssl":
             raise InvalidArgument(f'invalid protocol: "{external.protocol}"')
     if spec.heartbeat_period < 0:
-        raise InvalidArgument("heartbeat time period cannot be a negative duration")
+        raise InvalidArgument(NEGATIVE_HEARTBEAT)
     if spec.raft.election_tick <= spec.raft.heartbeat_tick:
         raise InvalidArgument("election tick must be greater than heartbeat tick")
     validate_name("swarm", spec.name or "default")
+
+
+def check_heartbeat_period(seconds: float) -> None:
+    """Raise ``InvalidArgument`` for a period with which no swarm works. The Engine API does not
+    call this, because Docker accepts any period."""
+    if seconds < 0:
+        raise InvalidArgument(NEGATIVE_HEARTBEAT)
+    if seconds and not HEARTBEAT_MIN_S <= seconds <= HEARTBEAT_MAX_S:
+        raise InvalidArgument(
+            f"a heartbeat period of {seconds:g}s is not between 10ms and 24h",
+            hint="a node is down after three periods without a heartbeat; 0 selects the default "
+            "of 5s",
+        )
 
 
 # -- parts of a task

@@ -56,7 +56,7 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
 def _resolve_config(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
     """Return ``config`` with the id of its network. Raises an error if the network or an alias is
     not valid for a container."""
-    network: Network = find(view, "network", config.target)
+    network: Network = find(view, "network", config.target, prefix_min=1)  # as in Docker
     if not network.spec.attachable:
         raise PermissionDenied(f"network {config.target} not manually attachable")
     if network.is_node_local:

@@ -1,8 +1,8 @@
 """Finds objects by id, name or prefix, and lists objects by filters.
 
 A reference is tried as an exact id, then as an exact name (a node's hostname), then as a unique
-prefix of an id. A prefix of a name is not enough. ``self`` refers to the node that received the
-call.
+prefix of an id, which must have at least ``ID_PREFIX_MIN`` characters. A prefix of a name is not
+enough. ``self`` refers to the node that received the call.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from typing import Any
 
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, NotFound, shown
-from pyswarm.ids import new_id
+from pyswarm.ids import ID_PREFIX_MIN, new_id
+from pyswarm.model.labels import Labels, has_label as has_label, label_matcher
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.model.states import Availability, Membership, NodeState, Role, TaskState
@@ -23,7 +24,9 @@ from pyswarm.store.indexes import NAMED_KINDS
 MATCHES_SHOWN = 10  # the number of matches that the error for an ambiguous reference lists
 
 
-def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any:
+def find(
+    reader: Reader, kind: str, reference: str, *, self_id: str = "", prefix_min: int = ID_PREFIX_MIN
+) -> Any:
     """Return the one object meant by ``reference``.
 
     Raises ``NotFound`` (``service web not found``) or ``InvalidArgument`` where it is ambiguous.
@@ -35,8 +38,11 @@ def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any
     if (found := reader.get(kind, reference)) is not None:
         return found
     matches = _by_name(reader, kind, reference)
-    if not matches:
-        matches = [reader.get(kind, id) for id in reader.ids_with_prefix(kind, reference)]
+    if not matches and (ids := reader.ids_with_prefix(kind, reference)):
+        if len(reference) < prefix_min:
+            hint = f"the beginning of an id must have at least {prefix_min} characters"
+            raise NotFound(f"{kind} {reference} not found", hint=hint)
+        matches = [reader.get(kind, id) for id in ids]
     if not matches:
         raise NotFound(f"{kind} {reference} not found")
     if len(matches) > 1:
@@ -77,7 +83,7 @@ def list_objects(
 ) -> list[Any]:
     """Return the objects of ``kind`` that meet every filter; a filter's values are alternatives.
 
-    Common filters: ``id`` and ``name`` (prefixes), ``label`` (``key`` or ``key=value``). Services:
+    Common filters: ``id`` and ``name`` (prefixes), ``label`` (a ``LabelFilter``). Services:
     ``mode``. Tasks: ``service``, ``node``, ``desired_state`` (``running``, ``shutdown``,
     ``accepted``), ``state``, ``slot``. Nodes: ``role``, ``membership``, ``availability``,
     ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown
@@ -101,8 +107,9 @@ def list_objects(
 
 
 def _values(key: str, value: Any) -> list[Any]:
-    if isinstance(value, Mapping) and key.endswith("label"):
-        return [f"{name}={content}" for name, content in value.items()]
+    """Return the alternatives of a filter. A filter by labels has only one: its matcher."""
+    if key.endswith("label"):
+        return [label_matcher(value)]
     if isinstance(value, (str, int)):
         return [value]
     return list(value)
@@ -123,7 +130,7 @@ def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id
     """Return a filter's values as strings. The services and nodes in a task filter become ids."""
     if kind == "task" and key in ("service", "node"):
         return [find(reader, key, str(value), self_id=self_id).id for value in values]
-    return [str(value) for value in values]
+    return values if key.endswith("label") else [str(value) for value in values]
 
 
 def _candidates(
@@ -156,18 +163,12 @@ def _name(item: Any) -> str:
     return str(getattr(spec, "name", "") or getattr(item, "service_name", ""))
 
 
-def _labels(item: Any) -> Mapping[str, str]:
+def _labels(item: Any) -> Labels:
     if hasattr(item, "service_labels"):
         return item.spec.container.labels if item.spec.container else {}
     if hasattr(item, "description"):
         return item.description.engine_labels if item.description else {}
     return getattr(item.spec, "labels", {})
-
-
-def has_label(labels: Mapping[str, str], wanted: str) -> bool:
-    """Return whether the labels meet a filter, which is ``key`` or ``key=value``."""
-    key, equals, value = wanted.partition("=")
-    return key in labels and (not equals or value == "" or labels[key] == value)
 
 
 def _matches_mode(service: Any, value: str) -> bool:
@@ -197,7 +198,7 @@ _CHOICES: dict[tuple[str, str], Iterable[object]] = {
 _FILTERS: dict[tuple[str, str], Any] = {
     ("", "id"): lambda item, value: item.id.startswith(value),
     ("", "name"): lambda item, value: _name(item).startswith(value),
-    ("", "label"): lambda item, value: has_label(_labels(item), value),
+    ("", "label"): lambda item, matches: matches(_labels(item)),
     ("service", "mode"): _matches_mode,
     ("task", "service"): lambda task, value: task.service_id == value,
     ("task", "node"): lambda task, value: task.node_id == value,
@@ -208,7 +209,7 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("node", "membership"): lambda node, value: str(node.spec.membership) == value,
     ("node", "availability"): lambda node, value: str(node.spec.availability) == value,
     ("node", "state"): lambda node, value: str(node.state) == value,
-    ("node", "node_label"): lambda node, value: has_label(node.spec.labels, value),
+    ("node", "node_label"): lambda node, matches: matches(node.spec.labels),
     ("network", "driver"): lambda network, value: network.spec.driver == value,
 }
 

@@ -156,7 +156,8 @@ class Collection(ApiObject, Generic[H]):
 
     @reads
     async def get(self, reference: str, *, stale: bool = False) -> H:
-        """Return the object with this id, name or unique prefix of an id.
+        """Return the object with this id, name or unique prefix of an id. A prefix must have at
+        least six characters, so that a name which does not exist selects nothing.
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """

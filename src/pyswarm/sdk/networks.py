@@ -119,6 +119,11 @@ def network_spec(
     check_type("spec", spec, NetworkSpec | str, "a name or a NetworkSpec")
     if isinstance(spec, str):
         if subnet or gateway or ip_range:
+            if getattr(fields.get("ipam"), "configs", ()):
+                raise InvalidArgument(
+                    "subnet, gateway and ip_range cannot be combined with the subnets of ipam",
+                    hint="list all subnets in ipam",
+                )
             subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))
             config = IPAMConfig(subnet=subnet, gateway=gateway, range=ip_range)
             fields["ipam"] = attrs.evolve(fields.get("ipam", IPAMOptions()), configs=(config,))

@@ -24,6 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model.labels import with_user_labels
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
@@ -166,9 +167,16 @@ class NodeHandle(Handle[Node], target="node"):
 
     @writes
     async def update(self, **fields: Unpack[NodeChanges]) -> None:
-        """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
-        ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``."""
-        await self._update_spec(lambda spec: fields)
+        """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
+        New labels replace the old ones, but taints and other settings stay. Raises
+        ``InvalidArgument``, ``FailedPrecondition``."""
+
+        def new_fields(spec: NodeSpec) -> Mapping[str, Any]:
+            if "labels" not in fields:
+                return fields
+            return {**fields, "labels": with_user_labels(spec.labels, fields["labels"])}
+
+        await self._update_spec(new_fields)
 
     async def _update_spec(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
         """Change the fields that ``fields`` returns for the current spec."""

@@ -34,8 +34,10 @@ class ListFilters(TypedDict, total=False):
     """A prefix of the id."""
     name: OneOf[str]
     """A prefix of the name."""
-    label: OneOf[str]
-    """``"KEY"`` or ``"KEY=VALUE"``: a container label of a task, an engine label of a node."""
+    label: OneOf[str] | Mapping[str, str]
+    """``"KEY"``, ``"KEY=VALUE"``, a list of such alternatives, or a mapping of labels that must all
+    be present with exactly these values. For a task these are its container labels, and for a node
+    its engine labels."""
 
 
 @exported_by("pyswarm")
@@ -75,8 +77,8 @@ class NodeFilters(ListFilters, total=False):
     """``"active"``, ``"pause"`` or ``"drain"``."""
     state: OneOf[NodeState | str]
     """``"ready"``, ``"down"``, ``"disconnected"`` or ``"unknown"``."""
-    node_label: OneOf[str]
-    """``"KEY"`` or ``"KEY=VALUE"``, among the labels that ``node.label`` sets."""
+    node_label: OneOf[str] | Mapping[str, str]
+    """Like ``label``, for the labels that ``node.label`` sets."""
 
 
 @exported_by("pyswarm")
@@ -94,7 +96,8 @@ class NodeChanges(TypedDict, total=False):
     name: str
     """A free-form name. Lists show the host name."""
     labels: Mapping[str, str]
-    """Replaces all labels. ``node.label`` changes single labels."""
+    """Replaces the labels, except for settings such as taints, whose keys begin with ``pyswarm.``.
+    ``node.label`` sets and removes single labels, including those."""
     desired_role: Role | str
     """``"manager"`` or ``"worker"``."""
     membership: Membership | str
@@ -136,7 +139,8 @@ class SwarmSettings(TypedDict, total=False):
     task_history_retention_limit: int
     """How many tasks of each replica are kept. A negative number keeps all."""
     heartbeat_period: float
-    """The seconds between two heartbeats of a node. 0 selects the default of 5."""
+    """The seconds between two heartbeats of a node, from 0.01 to 86,400 (a day). 0 selects the
+    default of 5."""
     default_log_driver: LogDriver | None
     """The log driver of services that name none."""
     node_cert_expiry: float

@@ -13,7 +13,7 @@ from pyswarm.arguments import check_type
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
-from pyswarm.model.labels import no_labels
+from pyswarm.model.labels import no_labels, with_user_labels
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -46,8 +46,12 @@ class SecretHandle(Handle[Secret], target="secret"):
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels. Nothing else of a secret can change."""
-        await self._change(lambda secret: UpdateSecret(secret.id, secret.version, labels=labels))
+        """Replace the labels; a secret of a stack stays in it. Nothing else can change."""
+        await self._change(
+            lambda secret: UpdateSecret(
+                secret.id, secret.version, with_user_labels(secret.spec.labels, labels)
+            )
+        )
 
     @writes
     async def remove(self) -> None:
@@ -80,8 +84,12 @@ class ConfigHandle(Handle[Config], target="config"):
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels. Nothing else of a config can change."""
-        await self._change(lambda config: UpdateConfig_(config.id, config.version, labels=labels))
+        """Replace the labels; a config of a stack stays in it. Nothing else can change."""
+        await self._change(
+            lambda config: UpdateConfig_(
+                config.id, config.version, with_user_labels(config.spec.labels, labels)
+            )
+        )
 
     @writes
     async def remove(self) -> None:
@@ -130,6 +138,11 @@ class _Payloads(Collection[H]):
         check_type("name", name, str, "a string")
         name = trimmed(name)
         core.check_name(name)
+        if driver_options and not driver:
+            raise InvalidArgument(
+                "driver_options has no effect without a driver",
+                hint="pass the driver's name as driver=, or remove driver_options",
+            )
         driver_spec = Driver(driver, driver_options or {}) if driver else None
         spec = self.spec_class(
             name=name, labels=labels or no_labels, templating=templating, driver=driver_spec

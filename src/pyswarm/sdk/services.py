@@ -133,7 +133,12 @@ class ServiceHandle(Handle[Service], target="service"):
 
         async def change(current: Service) -> core.UpdateService:
             ids = await network_ids(self._member, changes)
-            wanted = changed(current.spec, changes, network_id=lambda name: ids.get(name, name))
+            wanted = changed(
+                current.spec,
+                changes,
+                network_id=lambda name: ids.get(name, name),
+                endpoint=current.endpoint,
+            )
             wanted = await resolve_references(self._member, wanted)
             wanted, self.warnings = await pin_image(
                 self._member, wanted, current=current.spec, force_resolve="image" in changes

@@ -84,7 +84,7 @@ async def _read_all(kind: core.Kind, reader: Any) -> bytes:
 
 T = TypeVar("T")
 
-MOUNT_KEYWORDS = ("mounts", "mount_add")
+MOUNT_KEYWORDS = ("mounts", "mount_add", "mount_rm")
 
 
 def with_host_paths(arguments: T) -> T:
@@ -99,8 +99,9 @@ def with_host_paths(arguments: T) -> T:
             result = with_container(arguments, mounts=mounts)
     elif isinstance(arguments, Mapping):
         given: Mapping[str, Any] = arguments
-        if isinstance(single := given.get("mount_add"), (str, Mount)):
-            given = {**given, "mount_add": [single]}
+        for key in ("mount_add", "mount_rm"):
+            if isinstance(single := given.get(key), (str, Mount)):
+                given = {**given, key: [single]}
         mount_lists = {
             key: given[key] for key in MOUNT_KEYWORDS if isinstance(given.get(key), (list, tuple))
         }
@@ -116,7 +117,9 @@ async def resolve_host_paths(_: object, arguments: dict[str, Any]) -> None:
     arguments.update({name: with_host_paths(value) for name, value in arguments.items()})
 
 
-def _with_absolute_source(value: str | Mount) -> Mount:
+def _with_absolute_source(value: str | Mount) -> str | Mount:
+    if isinstance(value, str) and not value.startswith((".", "~")):
+        return value
     mount = parse_mount(value)
     if mount.type is not MountType.BIND or not mount.source or mount.source.startswith("/"):
         return mount

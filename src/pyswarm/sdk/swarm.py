@@ -15,7 +15,9 @@ from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
+from pyswarm.model.labels import with_user_labels
 from pyswarm.model.requests import UpdateSwarm
+from pyswarm.model.validate import check_heartbeat_period
 from pyswarm.sdk import core
 from pyswarm.sdk.authority import check_external, with_root
 from pyswarm.sdk.autolock import change_swarm, with_fresh_key
@@ -139,13 +141,18 @@ async def reschedule(member: StoreBackend) -> None:
 
 def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     fields = dict(settings)
+    if "labels" in fields:
+        fields["labels"] = with_user_labels(spec.labels, fields["labels"])
     raft = {name: fields.pop(name) for name in RAFT_SETTINGS if name in fields}
     if raft:
         fields["raft"] = attrs.evolve(spec.raft, **raft)
     if "node_cert_expiry" in fields:
         expiry = fields.pop("node_cert_expiry")
         fields["ca"] = attrs.evolve(spec.ca, node_cert_expiry=expiry)
-    return attrs.evolve(spec, **fields)
+    spec = attrs.evolve(spec, **fields)
+    if "heartbeat_period" in fields:
+        check_heartbeat_period(spec.heartbeat_period)
+    return spec
 
 
 async def remove_plugin(member: StoreBackend, name: str) -> None:

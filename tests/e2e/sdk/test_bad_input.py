@@ -223,20 +223,6 @@ async def contents(cluster: Cluster) -> dict[str, list[tuple[str, int]]]:
     return found
 
 
-async def test_ambiguous_id_prefix_is_rejected() -> None:
-    """A prefix of ids that fits several is refused; one that fits one is enough."""
-    async with one_node() as cluster:
-        made = [await make(cluster, f"web{number}", replicas=0) for number in range(40)]
-        first: dict[str, list[str]] = {}
-        for service in made:
-            first.setdefault(service.id[0], []).append(service.id)
-        prefix, several = next(pair for pair in first.items() if len(pair[1]) > 1)
-        with pytest.raises(InvalidArgument, match=f"is ambiguous .{len(several)} matches found."):
-            await cluster.services.get(prefix)
-        found = await cluster.services.get(several[0][:12])
-        assert found.id == several[0]
-
-
 async def test_a_stale_update_is_refused() -> None:
     """A whole spec replaces only what its author saw."""
     async with one_node() as cluster:

@@ -133,8 +133,7 @@ def test_unknown_keywords_and_invalid_values_are_rejected() -> None:
     assert changed(FULL, {}) == FULL
 
 
-def test_a_keyword_of_another_mode_keeps_the_replicas() -> None:
-    assert changed(FULL, {"max_concurrent": 2}).mode == FULL.mode
+def test_the_same_mode_keeps_the_replicas() -> None:
     assert changed(FULL, {"mode": "replicated"}).mode == FULL.mode
 
 

@@ -153,7 +153,9 @@ class Replay:
         elif node.state is not NodeState.DOWN and name not in map(swarm.name_of, swarm.nodes):
             await swarm.restart(name)
         handle = await (await swarm.leader()).nodes.get(swarm._node_ids[name])
-        await handle.update(labels=node.spec.labels, availability=node.spec.availability)
+        # Unlike ``update``, ``label`` also removes taints.
+        await handle.label(**{**dict.fromkeys(handle.labels), **node.spec.labels})
+        await handle.update(availability=node.spec.availability)
 
     async def _lose(self, swarm: Nodes, nodes: Sequence[Node]) -> None:
         running = set(map(swarm.name_of, swarm.nodes))
