@@ -145,6 +145,8 @@ class Certificates:
 
     def entered(self, host: SimulatedHost, role: Role) -> None:
         """Issue the first certificate of a new member."""
+        for pair in [pair for pair in self.untrusted_peers if host.name in pair]:
+            del self.untrusted_peers[pair]  # that was an earlier node on this host
         if host.is_stray:  # nodes refuse the messages of another swarm, whatever its root
             self._holders.pop(host.name, None)
             return

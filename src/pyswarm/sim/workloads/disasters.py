@@ -23,9 +23,10 @@ from pyswarm.node.voters import REPLACE_AFTER_S
 from pyswarm.raft import DiskLost
 from pyswarm.raft.message import StartReply, VoteReply, VoteRequest
 from pyswarm.sim.certificates import first_root
-from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload, Steps, is_ready, until
+from pyswarm.sim.replica_set import is_ready
+from pyswarm.sim.steps import Steps, pause, run_steps, until
+from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload
 from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Commit
 
 SPARES = (0, 1, 1, 2)  # the possible numbers of spares at the first start
 ANNOUNCED_WITHIN_S = 3.0  # how long the platform waits for all peers to learn of a start
@@ -37,28 +38,23 @@ FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
 class DisasterWorkload(ReplicaWorkload):
     """The platform's steps and disasters. It has no clients of its own."""
 
-    root = first_root("root 0")
-
     def __init__(self, world: World, rng: Rng) -> None:
         super().__init__(world, rng)
         self._old_node = ""  # the id of the node that runs on an old copy of its disk
         self._is_refused = False  # whether that node has halted because of its disk
         self._reminded: dict[tuple[str, str], None] = {}
         """The pairs of a host and a node, if the host has stored a start of that node."""
-        self._misled_until: dict[str, float] = {}  # by host name
+        self._replicas.root = first_root("root 0")
 
     def start(self) -> None:
         """Begin the platform's work, with ``managers`` voters and at most ``workers`` spares."""
         managers, workers = self.size
         expect = self._platform_rng.choice((managers, 1))
-        self._policy = attrs.evolve(self._policy, managers=managers, bootstrap_expect=expect)
+        self._replicas.policy = attrs.evolve(
+            self._replicas.policy, managers=managers, bootstrap_expect=expect
+        )
         self._replicas_max = managers + min(workers, max(SPARES))
-        self._run(self._operate(), POLL_S)
-
-    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
-        """Also check the commits that replace the lost commits."""
-        super().rewind(version, commits)
-        self._seen = version
+        run_steps(self._world, self._operate(), POLL_S)
 
     def _first_start(self) -> Steps:
         yield from super()._first_start()
@@ -75,7 +71,7 @@ class DisasterWorkload(ReplicaWorkload):
             steps += [self._old_disk] * 3
         if 3 <= voters < len(self._world.hosts):
             steps += [self._full_disk, self._full_disk]
-        if self._policy.bootstrap_expect == 1 and self._has_data():
+        if self._replicas.policy.bootstrap_expect == 1 and self._has_data():
             steps += [self._stray_swarm] * 3
         return steps
 
@@ -91,22 +87,24 @@ class DisasterWorkload(ReplicaWorkload):
         for _ in range(1 + rng.below(2)):
             self._start_again([host], [host.addr])
             self._reminded.clear()
-            yield from self._pause(ANNOUNCED_WITHIN_S, lambda: self._all_remember(peers, host))
+            yield from pause(
+                self._world, ANNOUNCED_WITHIN_S, lambda: self._all_remember(peers, host)
+            )
             if not self._all_remember(peers, host):
                 return
         away = others if rng.chance(0.6) else []
         if away:
             world.crash(lagging)
-        yield from self._pause(rng.uniform(1.0, 3.0))
+        yield from pause(self._world, rng.uniform(1.0, 3.0))
         for stopped in (host, *away):
             world.crash(stopped)
         world.noted("old disks", host.name)
         host.disk.restore(copy)
         self._old_node, self._is_refused = host.node_id, False
         self.restart(host)
-        yield from self._pause(rng.choice((0.0, 0.0, 2.0)))
+        yield from pause(self._world, rng.choice((0.0, 0.0, 2.0)))
         self.restart(lagging)
-        yield from self._pause(rng.uniform(2.0, 5.0) if away else 0.0)
+        yield from pause(self._world, rng.uniform(2.0, 5.0) if away else 0.0)
         for stopped in away:
             self.restart(stopped)
         yield from until(lambda: host.node_id != self._old_node or is_ready(host))
@@ -114,12 +112,11 @@ class DisasterWorkload(ReplicaWorkload):
     def _all_remember(self, peers: Sequence[str], host: SimulatedHost) -> bool:
         return all((peer, host.node_id) in self._reminded for peer in peers)
 
-    def _may_halt(self, host: SimulatedHost) -> bool:
-        return host.node_id == self._old_node
-
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
-        self._is_refused |= isinstance(halt.error, DiskLost)
-        super()._on_halt(host, halt)
+        if host.node_id == self._old_node and isinstance(halt.error, DiskLost):
+            self._is_refused = True
+        else:
+            super()._on_halt(host, halt)
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is not SendTo:
@@ -139,7 +136,7 @@ class DisasterWorkload(ReplicaWorkload):
         self._world.noted("disks filled", host.name)
         host.disk.is_full = True
         yield from until(lambda: not host.disk.is_full or _has_disk_error(host))
-        yield from self._pause(FULL_DISK_S, lambda: not self._may_vote(host))
+        yield from pause(self._world, FULL_DISK_S, lambda: not self._may_vote(host))
         if self._is_calm and host.disk.is_full and self._may_vote(host):
             self._violate("only working replicas vote", f"{host.name} votes with a full disk")
         host.disk.is_full = False
@@ -150,9 +147,9 @@ class DisasterWorkload(ReplicaWorkload):
         """Let DNS list only a new replica to that replica, so that it founds a second swarm. If a
         client has written to that swarm, the operator removes it once it has been reported."""
         world, host = self._world, self._add_replica()
-        self._misled_until[host.name] = world.now + STALE_ANSWER_S
-        yield from self._pause(
-            STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
+        self._replicas.mislead(host, STALE_ANSWER_S)
+        yield from pause(
+            self._world, STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
         )
         if not host.is_stray:
             return
@@ -167,18 +164,6 @@ class DisasterWorkload(ReplicaWorkload):
                 self._violate("two swarms", f"{host.name} serves a second swarm in silence")
                 world.wipe(host)
 
-    def _resolve(self, host: SimulatedHost) -> list[str]:
-        is_misled = self._world.now < self._misled_until.get(host.name, 0.0)
-        return [host.addr] if is_misled else super()._resolve(host)
-
-    def _found(self, host: SimulatedHost) -> None:
-        if host.name not in self._misled_until:
-            super()._found(host)
-            return
-        self._world.noted("stray swarms", host.name)
-        host.is_stray = True
-        self._world.found(host)
-
     def _has_data(self) -> bool:
         machines = [host.machine for host in self._world.managers()]
         return all(machine is not None and machine.store.count("resource") for machine in machines)
@@ -192,15 +177,15 @@ class DisasterWorkload(ReplicaWorkload):
         survivor = rng.choice(self._shuffled(rng))
         if rng.chance(0.5):
             world.network.partition([survivor.name], [n for n in world.hosts if n != survivor.name])
-            yield from self._pause(rng.uniform(0.5, 3.0))
+            yield from pause(self._world, rng.uniform(0.5, 3.0))
             world.network.heal()
         voters = self._voters()
         lost = [host for host in voters if host is not survivor][: len(voters) // 2 + 1]
         if not (_is_manager(survivor) and lost):
             return
         for host in lost:
-            self._delete(host)
-        yield from self._pause(rng.uniform(0.5, 3.0))
+            self._replicas.delete(host)
+        yield from pause(self._world, rng.uniform(0.5, 3.0))
         yield from until(lambda: _is_manager(survivor) and not survivor.disk.is_full)
         world.noted("forced recoveries", survivor.name)
         world.force_new_cluster(survivor)

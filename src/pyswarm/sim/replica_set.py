@@ -1,0 +1,221 @@
+"""The replicas of ``Cluster.form`` behind one DNS name, each under a supervisor.
+
+This module does for a simulated host what ``Cluster.form`` does around a real node, with the same
+decisions (:mod:`pyswarm.node.formation`). The name's answers may be out of date. The supervisor
+starts a process again whenever it exits, unless it was asked to stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+import attrs
+
+from pyswarm.env import Rng
+from pyswarm.errors import ForeignPeer
+from pyswarm.model import Identity, NodeState, Role, RootCAState
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
+from pyswarm.model.requests import UpdateNode
+from pyswarm.node import Halted
+from pyswarm.node.formation import (
+    Formation,
+    FoundSwarm,
+    Join,
+    NoAnswer,
+    PeerState,
+    Survey,
+    check_member,
+    lacks_leader,
+    member_state,
+    peers_found,
+)
+from pyswarm.node.machine import INIT_UNFINISHED
+from pyswarm.sim.steps import Steps, pause, run_steps
+from pyswarm.sim.world import SimulatedHost, World
+
+SURVEY_EVERY_S = 0.5
+SUPERVISOR_S = 0.2  # how long the supervisor takes to start a process that has exited
+JOIN_S = 2.0  # how long a replica waits for the answer to its join request
+UNREACHABLE = NoAnswer("unreachable", "simulated")
+
+
+class ReplicaSet:
+    """All hosts of a world, as replicas. DNS answers are up to ``dns_lag_s`` seconds old."""
+
+    def __init__(self, world: World, rng: Rng, policy: ReplicaPolicy, dns_lag_s: float) -> None:
+        self.policy = policy
+        """The arguments of ``Cluster.form``. A change applies to each replica's next start."""
+        self.root: RootCAState | None = None
+        """The root certificate with which the swarm is founded."""
+        self.halted: Callable[[SimulatedHost, Halted], None] = lambda host, halt: None
+        """Called when a node has halted, before the supervisor acts."""
+        self.founding: Callable[[SimulatedHost], None] = lambda host: None
+        """Called before a replica founds a swarm, unless DNS has misled that replica."""
+        self._world, self._rng, self._dns_lag_s = world, rng, dns_lag_s
+        self._dns: list[tuple[float, list[str]]] = [(0.0, [])]
+        self._misled_until: dict[str, float] = {}  # by host name
+        self._forming: dict[str, Formation] = {}  # by host name
+        self._hosts_added = self._addresses = 0
+        world.checks_node_ids = True
+        world.identified = _as_manager
+        world.halted = self._on_halt
+
+    # -- what a platform can do
+
+    def add(self, also_listed: Sequence[str] = ()) -> SimulatedHost:
+        """Start a replica with an empty disk."""
+        self._hosts_added += 1
+        host = self._world.add_host(f"replica-{self._hosts_added}")
+        host.labels = {REPLICA_LABEL: self.policy.label}
+        self._world.move(host, self.new_address())
+        self.update_dns(also_listed)
+        run_steps(self._world, self._run(host), SURVEY_EVERY_S)
+        return host
+
+    def delete(self, host: SimulatedHost) -> None:
+        """Kill a replica, and delete its disk."""
+        self._world.remove_host(host)
+        self.update_dns()
+
+    def move(self, hosts: Sequence[SimulatedHost], addrs: Sequence[str]) -> None:
+        """Kill the replicas that still run, and start all of them at these addresses."""
+        for host, addr in zip(hosts, addrs, strict=True):
+            self._world.crash(host)
+            self._world.move(host, addr)
+            host.labels = {REPLICA_LABEL: self.policy.label}
+        self.update_dns()
+        for host in hosts:
+            self.restart(host)
+
+    def new_address(self) -> str:
+        """Return an address that was never used."""
+        self._addresses += 1
+        return f"10.0.{self._addresses // 256}.{self._addresses % 256}:2377"
+
+    def update_dns(self, also_listed: Sequence[str] = ()) -> None:
+        """List the current addresses of all replicas."""
+        listed = [host.addr for host in self._world.hosts.values()]
+        self._dns.append((self._world.now, [*listed, *also_listed]))
+
+    def mislead(self, host: SimulatedHost, seconds: float) -> None:
+        """For ``seconds``, answer a replica's DNS queries with only its own address."""
+        self._misled_until[host.name] = self._world.now + seconds
+
+    # -- one replica
+
+    def restart(self, host: SimulatedHost) -> None:
+        """Start a replica that has state and is down, unless ``Cluster.form`` refuses to. In that
+        case the supervisor tries again."""
+        if host.is_up or host.disk.record is None:
+            return
+        try:
+            check_member(_own_state(host), self._survey(host, self._resolve(host)))
+        except ForeignPeer:
+            self._world.at(SUPERVISOR_S, partial(self.restart, host))
+        else:
+            self._world.start(host)
+
+    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+        if halt.error is not None and halt.error.message == INIT_UNFINISHED:
+            self._world.wipe(host)  # it crashed while it was founding the swarm
+            return
+        self.halted(host, halt)
+        if halt.reason != "stopped":
+            self._world.noted("supervised restarts", f"{host.name}: {halt.error or halt.reason}")
+            self._world.at(SUPERVISOR_S, partial(self.restart, host))
+
+    def _exists(self, host: SimulatedHost) -> bool:
+        return self._world.hosts.get(host.name) is host
+
+    def _run(self, host: SimulatedHost) -> Steps:
+        while self._exists(host):
+            if host.disk.record is None and not host.is_up:
+                yield from self._form(host)
+            elif host.machine is not None and lacks_leader(host.machine):
+                survey = self._survey(host, self._resolve(host))
+                self._world.send_input(host, peers_found(_own_state(host), survey))
+            elif host.machine is not None and host.machine.manager is None:
+                self._request_promotion(host)
+            yield
+
+    def _form(self, host: SimulatedHost) -> Steps:
+        world = self._world
+        own = PeerState(f"{host.name} at {world.now}", host.addr)
+        formation = self._forming[host.name] = Formation(own, self.policy.bootstrap_expect)
+        decision = None
+        while not isinstance(decision, FoundSwarm | Join):
+            yield
+            if not self._exists(host):
+                return
+            formation.list_peers(self._resolve(host), world.now)
+            try:
+                decision = formation.step(self._survey(host, formation.own.peers))
+            except ForeignPeer:  # the process exits, and the supervisor starts it again
+                return
+        del self._forming[host.name]
+        if isinstance(decision, Join):
+            via = world.host_at(decision.managers[0])
+            assert via is not None
+            world.join(host, Role.MANAGER, via)
+            yield from pause(world, JOIN_S, lambda: host.is_up)
+            world.cancel_join(host)
+        elif self._is_misled(host):
+            world.noted("stray swarms", host.name)
+            host.is_stray = True
+            world.found(host)
+        else:
+            self.founding(host)
+            world.found(host, self.root, is_forming=self.policy.bootstrap_expect > 1)
+
+    def _request_promotion(self, host: SimulatedHost) -> None:
+        """Have the leader promote a replica that is a worker, as after a forced recovery."""
+        world, leader = self._world, self._world.leader()
+        if leader is None or leader.machine is None:
+            return
+        node = leader.machine.store.node(host.node_id)
+        if node and not node.should_be_manager and world.network.connects(host.name, leader.name):
+            spec = attrs.evolve(node.spec, desired_role=Role.MANAGER)
+            world.request(leader, UpdateNode(node.id, node.version, spec), lambda *outcome: None)
+
+    def _is_misled(self, host: SimulatedHost) -> bool:
+        return self._world.now < self._misled_until.get(host.name, 0.0)
+
+    def _resolve(self, host: SimulatedHost) -> list[str]:
+        if self._is_misled(host):
+            return [host.addr]
+        as_of = max(0.0, self._world.now - self._dns_lag_s * self._rng.random())
+        return next(listed for since, listed in reversed(self._dns) if since <= as_of)
+
+    def _survey(self, host: SimulatedHost, addrs: Iterable[str]) -> Survey:
+        def answer(peer: SimulatedHost | None) -> PeerState | NoAnswer:
+            if peer is None or not self._world.network.connects(host.name, peer.name):
+                return UNREACHABLE
+            if peer.machine is not None:
+                return member_state(_own_state(peer), peer.machine)
+            formation = self._forming.get(peer.name)
+            return UNREACHABLE if formation is None else formation.own
+
+        return {addr: answer(self._world.host_at(addr)) for addr in addrs}
+
+
+def is_ready(host: SimulatedHost) -> bool:
+    """Return whether ``Cluster.form`` would have finished starting this replica of the swarm, and
+    entered the user's ``with`` block."""
+    machine = host.machine
+    if machine is None or machine.manager is None or lacks_leader(machine) or host.is_stray:
+        return False
+    own = machine.store.node(host.node_id)
+    return own is not None and own.state is NodeState.READY and own.addr == host.addr
+
+
+def _own_state(host: SimulatedHost) -> PeerState:
+    assert host.identity is not None
+    run = f"{host.name} {host.life}"
+    return PeerState(run, host.addr, node_id=host.node_id, swarm_id=host.identity.swarm_id)
+
+
+def _as_manager(host: SimulatedHost) -> Identity | None:
+    """Return a replica's identity. Its certificate has the manager role, even outside the Raft
+    group."""
+    return host.identity and attrs.evolve(host.identity, role=Role.MANAGER)
