@@ -2,6 +2,10 @@
 
 A node sleeps by trio's clock, so it must also read the time from it. In a test that clock may be
 trio's ``MockClock``, or the :class:`~.virtual_clock.VirtualClock` of a ``LocalSwarm``.
+
+freezegun and time-machine stop the clocks of the ``time`` module. Timeouts would then never expire,
+and certificates would not match the time by which OpenSSL checks them, so the functions here read
+the real clocks.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
@@ -25,6 +30,33 @@ _BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_M
 
 _wall_offsets: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 """For each ``MockClock``, the Unix time at which it showed 0."""
+
+
+def _unfrozen(name: str) -> Callable[[], float]:
+    """Return the function ``name`` of the ``time`` module, as it is without freezegun."""
+    function: Callable[[], float] = getattr(time, name)
+    if getattr(function, "__module__", "") == "freezegun.api":
+        function = getattr(sys.modules["freezegun.api"], f"real_{name}")
+    return function
+
+
+def monotonic() -> float:
+    """Return the real ``time.monotonic()``."""
+    return _unfrozen("monotonic")()
+
+
+def perf_counter() -> float:
+    """Return the real ``time.perf_counter()``."""
+    return _unfrozen("perf_counter")()
+
+
+def wall_time() -> float:
+    """Return the real ``time.time()``."""
+    escape_hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
+    if escape_hatch is not None and escape_hatch.is_travelling():
+        with suppress(ValueError):  # another thread has just ended the travel
+            return float(escape_hatch.time.time())
+    return _unfrozen("time")()
 
 
 def simulated_clock() -> Any:
@@ -51,7 +83,7 @@ def loop_entropy(size: int) -> bytes:
 
 def boot_time() -> float:
     """Return monotonic seconds that include the time in which the system was suspended."""
-    return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
+    return monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
 
 def lease_clock() -> Callable[[], float]:
@@ -69,15 +101,32 @@ class SystemClock:
         clock = self._simulated = simulated_clock()
         self._wall_offset: float = getattr(clock, "wall_offset", 0.0)
         if clock is None and type(self).monotonic is SystemClock.monotonic:
-            vars(self)["monotonic"] = time.monotonic  # a request reads it a dozen times
+            vars(self)["monotonic"] = _unfrozen("monotonic")  # a request reads it a dozen times
         if clock is not None and not self._wall_offset:
-            self._wall_offset = _wall_offsets.setdefault(clock, time.time() - clock.current_time())
+            self._wall_offset = _wall_offsets.setdefault(clock, wall_time() - clock.current_time())
 
     def monotonic(self) -> float:
-        return time.monotonic() if self._simulated is None else self._simulated.current_time()
+        return monotonic() if self._simulated is None else self._simulated.current_time()
 
     def realtime(self) -> float:
-        return time.time() if self._simulated is None else self._wall_offset + self.monotonic()
+        return wall_time() if self._simulated is None else self._wall_offset + self.monotonic()
+
+
+class RealTrioClock:
+    """A clock for a trio loop that, unlike trio's own, keeps running under freezegun."""
+
+    def __init__(self, now: float = 100_000.0) -> None:
+        self._read = _unfrozen("perf_counter")
+        self._offset = now - self._read()
+
+    def start_clock(self) -> None:
+        """Do nothing."""
+
+    def current_time(self) -> float:
+        return self._offset + self._read()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()
 
 
 LAG_WARNING_INTERVAL_S = 10.0

@@ -14,10 +14,12 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -28,7 +30,7 @@ import trio
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork, greenlets
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
-from pyswarm.ioutil.clock import simulated_clock
+from pyswarm.ioutil.clock import RealTrioClock, simulated_clock
 from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
@@ -248,6 +250,10 @@ class TrioLoop(Loop):
         self._token = trio.lowlevel.current_trio_token()
         self._thread_id = threading.get_ident()
         _trio_loop.set(self)
+        if "freezegun" in sys.modules:
+            from pyswarm.ioutil.virtual_clock import keep_clock_running
+
+            keep_clock_running()
 
     @property
     def is_running(self) -> bool:
@@ -361,7 +367,7 @@ class LoopThread(BackgroundLoop):
 
     def _main(self) -> None:
         try:
-            trio.run(self._serve_until_stopped)
+            trio.run(self._serve_until_stopped, clock=cast("trio.abc.Clock", RealTrioClock()))
         finally:
             self._thread_id = 0  # a later thread may get the same id
             self._has_ended = True
@@ -408,6 +414,14 @@ class TrioHost(ABC):
     @abstractmethod
     def _trio_guest(self) -> TrioLoop:
         """Return the trio loop for the nodes."""
+
+
+class _Uncancellable(asyncio.Future[None]):
+    """A future that keeps its task waiting. A cancellation reaches the task only afterwards, so
+    anyio, which cancels again and again, does not wake it each time."""
+
+    def cancel(self, msg: object = None) -> bool:
+        return False
 
 
 class AsyncioLoop(Loop):
@@ -472,12 +486,10 @@ class AsyncioLoop(Loop):
             await future
         except asyncio.CancelledError:
             target.soon(call.cancel)
-            while not is_done:  # like a TaskGroup, this outlasts further cancellations
-                future = self._loop.create_future()
-                try:
+            if not is_done:  # like a TaskGroup, this outlasts further cancellations
+                future = _Uncancellable(loop=self._loop)
+                with suppress(asyncio.CancelledError):
                     await future
-                except asyncio.CancelledError:
-                    continue
             call.error = None
             raise
         finally:

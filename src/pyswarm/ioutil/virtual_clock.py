@@ -32,6 +32,7 @@ import trio.testing
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unimplemented
+from pyswarm.ioutil.clock import RealTrioClock
 from pyswarm.ioutil.determinism import deterministic, report_wrong_loop
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.waiter import Wakeup
@@ -49,6 +50,11 @@ THREAD_POLL_S = 0.0005
 CALLBACKS_PER_PASS = 1000
 """After this many callbacks in a row, the timeouts from outside the block are checked."""
 
+SPIN_ROUNDS = 10_000
+"""After this many rounds of a loop in which some task could always run, time begins to pass."""
+
+SPIN_STEP_MAX_S = 0.01
+
 _trio: Any = importlib.import_module("trio._core._run")
 _RUNNER_FIELDS = attrgetter(
     "clock",
@@ -61,7 +67,24 @@ _RUNNER_FIELDS = attrgetter(
 )
 
 
-class VirtualClock(trio.abc.Clock):
+def spin_step(rounds: int) -> float:
+    """Return how much time passes in a round of a loop that has not been idle for ``rounds``.
+
+    A task that polls with ``sleep(0)`` would otherwise stop the clock. The step grows slowly, so
+    that a long computation takes about as long as in real time: 1 s after 50,000 rounds, and a
+    minute after 200,000.
+    """
+    return 0.0 if rounds < SPIN_ROUNDS else min(3 * rounds**2 / 50_000**3, SPIN_STEP_MAX_S)
+
+
+def keep_clock_running() -> None:
+    """Replace the default clock of the current loop, which freezegun would stop."""
+    runner = _trio.GLOBAL_RUN_CONTEXT.runner
+    if type(runner.clock).__name__ == "SystemClock":
+        runner.clock = RealTrioClock(runner.clock.current_time())
+
+
+class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
     """The clock of a loop in virtual time, with the randomness of everything that runs in it."""
 
     def __init__(self, seed: int, epoch: float, runner: Any) -> None:
@@ -83,6 +106,7 @@ class VirtualClock(trio.abc.Clock):
         self._idle = Wakeup()
         self._body = trio.CancelScope()
         self._failure: BaseException | None = None
+        self._busy_rounds = 0
 
     def call_at(self, when: float, callback: Callable[[], object]) -> None:
         """Call ``callback`` at the time ``when``. Callbacks for one time keep their order."""
@@ -111,7 +135,7 @@ class VirtualClock(trio.abc.Clock):
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Let time pass. trio calls this when no task can run, just before it would sleep."""
-        runner = self._runner
+        runner, self._busy_rounds = self._runner, 0
         if self._guest is not None or deadline <= self.now or runner.entry_queue.size():
             return 0.0
         if runner.waiting_for_idle:  # tasks in wait_all_tasks_blocked come first
@@ -122,13 +146,23 @@ class VirtualClock(trio.abc.Clock):
         self._idle.wake()
         return 0.0
 
+    def before_io_wait(self, timeout: float) -> None:
+        """Count the rounds of the loop, as a ``trio.abc.Instrument``."""
+        self._busy_rounds += 1
+        if self._busy_rounds >= SPIN_ROUNDS:
+            self._expire_outer_deadlines()
+            self._idle.wake()
+
     @trio.lowlevel.enable_ki_protection  # Ctrl-C must not end a node's step halfway
     async def _run(self, scope: trio.CancelScope) -> None:
         with scope:
             while True:
                 await self._idle.wait()
                 try:
-                    self._advance()
+                    if self._busy_rounds < SPIN_ROUNDS:
+                        self._advance()
+                    elif not self._threads.borrowed_tokens:
+                        self._advance_by(spin_step(self._busy_rounds))
                 except BaseException as error:  # time must go on, so that the nodes can stop
                     self.fail(error)
 
@@ -153,6 +187,17 @@ class VirtualClock(trio.abc.Clock):
                 self.now = when
             callback()
 
+    def _advance_by(self, seconds: float) -> None:
+        """Let time pass although a task can run, at most to the next event."""
+        next_callback = self._queue[0][0] if self._queue else inf
+        until = min(self.now + seconds, self._runner.deadlines.next_deadline(), next_callback)
+        self.now = max(self.now, until)
+        for _ in range(CALLBACKS_PER_PASS):
+            if self._queue and self._queue[0][0] <= self.now:
+                heapq.heappop(self._queue)[2]()
+            else:
+                return
+
     # -- replacing the loop's clock
 
     @contextmanager
@@ -165,9 +210,13 @@ class VirtualClock(trio.abc.Clock):
             scope.deadline = inf
         threshold = runner.clock_autojump_threshold
         runner.clock, runner.clock_autojump_threshold = self, inf
+        if self._guest is None:  # a host counts its own rounds
+            trio.lowlevel.add_instrument(self)
         try:
             yield
         finally:
+            with suppress(KeyError):
+                trio.lowlevel.remove_instrument(self)
             if isinstance(outer, trio.testing.MockClock | VirtualGuest):
                 outer.jump(self.now - START_S)
             remaining = {scope: scope.deadline - self.now for scope in self._timed_scopes()}
@@ -252,7 +301,7 @@ class VirtualGuest(trio.abc.Clock):
         if deadline == inf and (clock is self or not clock._queue):
             return False
         if clock is self:
-            self._time = deadline
+            self._time = max(self._time, deadline)
         else:
             clock._limit = limit
             clock._idle.wake()

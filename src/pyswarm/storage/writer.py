@@ -23,12 +23,12 @@ from collections.abc import Callable, Generator
 from logging import getLogger
 from math import inf
 from queue import Empty, SimpleQueue
-from time import perf_counter
 from typing import Any, Protocol
 
 import trio
 
 from pyswarm.errors import Cancelled
+from pyswarm.ioutil.clock import perf_counter
 from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.storage.protocol import Done, SyncTimes
 

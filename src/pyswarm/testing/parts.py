@@ -7,7 +7,6 @@ was broken, and works under asyncio and trio. :mod:`.executors` has the checks f
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from ipaddress import ip_network
 from itertools import combinations
@@ -18,6 +17,7 @@ import trio
 from pyswarm.cluster import Cluster
 from pyswarm.errors import AlreadyExists, SwarmError
 from pyswarm.executors import CallableExecutor
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.loops import call_user, run_under_trio
 from pyswarm.ipam import IpamDriver, SubnetRequest
 from pyswarm.ipam.driver import granted_subnets
@@ -140,7 +140,7 @@ async def check_transport(transport: Transport) -> None:
 
 async def check_external_ca(sign: SigningFunction, root_cert: bytes) -> None:
     """Check that an external CA issues a node's certificate that leads to ``root_cert`` (PEM)."""
-    await _run(lambda: probe(sign, root_cert, "check", time.time()))
+    await _run(lambda: probe(sign, root_cert, "check", wall_time()))
 
 
 async def check_secret_driver(

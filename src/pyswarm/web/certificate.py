@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.paths import as_private_file
 from pyswarm.ioutil.tls_server import certificate_context
 
@@ -27,7 +28,7 @@ def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
     """
     if files is not None:
         return certificate_context(*files)
-    with as_private_file(self_signed(host, datetime.now(UTC))) as path:
+    with as_private_file(self_signed(host, datetime.fromtimestamp(wall_time(), UTC))) as path:
         return certificate_context(path, path)
 
 

@@ -6,7 +6,6 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -90,7 +89,7 @@ async def test_joining_through_a_worker_is_rejected(monkeypatch: pytest.MonkeyPa
 async def test_clocks_may_differ_by_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     """The joiner's clock is behind that of the manager who has just founded the swarm."""
     behind = 0.0
-    monkeypatch.setattr(joining, "time", SimpleNamespace(time=lambda: time.time() - behind))
+    monkeypatch.setattr(joining, "wall_time", lambda: time.time() - behind)
     async with founded() as founder:
         token = await founder.join_token("worker")
         behind = 50 * 60

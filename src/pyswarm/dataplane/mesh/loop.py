@@ -12,7 +12,6 @@ import os
 import select
 import socket
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -20,6 +19,7 @@ from itertools import count
 from typing import Any
 
 from pyswarm.dataplane.mesh.pipe import Pipe
+from pyswarm.ioutil.clock import monotonic
 from pyswarm.ioutil.open_files import raise_limit, release_limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
@@ -55,7 +55,7 @@ class PollLoop:
         self.open_in_router = open_in_router
         """Opens a socket of the given kind in the router namespace
         (:mod:`pyswarm.dataplane.rootless.userns`)."""
-        self.now: float = time.monotonic()  # the time of the current iteration of the loop
+        self.now: float = monotonic()  # the time of the current iteration of the loop
         self._buffer = memoryview(bytearray(READ_BYTES))
         # A shared buffer, which a handler may use until it returns.
         self.window: memoryview = self._buffer
@@ -158,7 +158,7 @@ class PollLoop:
 
     def _run_timers(self) -> float:
         """Run the timers that are due; return how long to wait for events."""
-        self.now = time.monotonic()
+        self.now = monotonic()
         while self._timers and self._timers[0][0] <= self.now:
             self._call(heapq.heappop(self._timers)[2])
         while self._end_of_turn_calls:

@@ -25,6 +25,7 @@ from threading import Lock
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.clock import monotonic
 from pyswarm.ioutil.interpreter import Interpreter, find_interpreter, host_environment
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.programs import run_program, source
@@ -394,9 +395,9 @@ class UserNamespace:
             self._request(["guard"], guarded)
         finally:
             os.close(guarded)
-        deadline = time.monotonic() + STACK_TIMEOUT_S
+        deadline = monotonic() + STACK_TIMEOUT_S
         while not self._has_default_route():
-            if stack.poll() is not None or time.monotonic() > deadline:
+            if stack.poll() is not None or monotonic() > deadline:
                 stack.kill()  # the next task starts another
                 stack.wait()
                 raise OSError(f"{name} found no default route on this host")

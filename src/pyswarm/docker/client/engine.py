@@ -10,7 +10,6 @@ Engines differ in how they report an empty value: ``null``, an empty list, or no
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -20,6 +19,7 @@ import trio
 
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.errors import NotFound, SwarmError, Unavailable
+from pyswarm.ioutil.clock import monotonic
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.httpclient import HttpReply, exchange
 from pyswarm.ioutil.outcomes import with_unknown_outcome
@@ -140,7 +140,7 @@ class EngineClient:
         """Ping the engine whenever it has been silent for a while, until :meth:`ping` raises."""
         while True:
             await trio.sleep(PING_AFTER_S)
-            if time.monotonic() - self._last_response_at > PING_AFTER_S:
+            if monotonic() - self._last_response_at > PING_AFTER_S:
                 await self.ping()
 
     def forget_version(self) -> None:
@@ -298,7 +298,7 @@ class EngineClient:
         request_headers = {"Host": "docker", **keep_alive, **headers}
         peer = f"the engine at {self.address}"
         reply = await exchange(stream, method, target, request_headers, body, peer=peer)
-        self._last_response_at = time.monotonic()
+        self._last_response_at = monotonic()
         return reply
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
 from decimal import Decimal
@@ -12,6 +11,7 @@ import trio
 
 from pyswarm.docker.client.engine import EngineClient
 from pyswarm.errors import Unavailable
+from pyswarm.ioutil.clock import wall_time
 
 RETRY_S = 0.5
 
@@ -29,7 +29,9 @@ async def engine_events(
     ``since`` must be a Unix time in seconds, which may have a fraction.
     """
     parameters = dict(query)
-    began = int(Decimal(query["since"]) * 1_000_000_000) if "since" in query else time.time_ns()
+    began = (
+        int(Decimal(query["since"]) * 1_000_000_000) if "since" in query else int(wall_time() * 1e9)
+    )
     resumed_at, last = 0, began
     seen: deque[Mapping[str, Any]] = deque(maxlen=SEEN_EVENTS_MAX)
     while True:

@@ -18,7 +18,6 @@ from __future__ import annotations
 import json
 import os
 import socket
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -32,6 +31,7 @@ from pyswarm.executors.process.handover import OUTCOME, SOCKET
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.task import ProcessTask
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.clock import monotonic
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.process_table import kill_rest
 from pyswarm.ioutil.temporary import remove_tree
@@ -107,7 +107,7 @@ def make_survivable(task: ProcessTask, directory: Path, needed: tuple[str, ...])
 
 def find_survivors(directories: Mapping[str, Path]) -> Survivors:
     """Examine the live directories, given by task id, and kill what is left of lost tasks."""
-    survivors, deadline = Survivors(), time.monotonic() + GREETING_TIMEOUT_S
+    survivors, deadline = Survivors(), monotonic() + GREETING_TIMEOUT_S
     # All are connected first, so that their supervisors answer concurrently.
     connections = {task_id: _connect(path) for task_id, path in directories.items()}
     for task_id, path in directories.items():
@@ -151,7 +151,7 @@ def _read_greeting(connection: socket.socket, deadline: float) -> list[str]:
     def read(size: int) -> bytes:
         data = b""
         while len(data) < size:
-            connection.settimeout(max(deadline - time.monotonic(), 0.1))
+            connection.settimeout(max(deadline - monotonic(), 0.1))
             if not (chunk := connection.recv(size - len(data))):
                 raise ConnectionResetError
             data += chunk

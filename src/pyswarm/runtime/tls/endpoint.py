@@ -16,7 +16,6 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -29,6 +28,7 @@ from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.errorgroups import cause_of
 from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.model import Identity
@@ -337,7 +337,7 @@ class TlsEndpoint:
             connection = PeerConnection(Channel(tcp, context or self._client), dialed=True)
             try:
                 hello = Hello(self._addr, self.identity.node_id)
-                await connection.handshake(hello, now=time.time())
+                await connection.handshake(hello, now=wall_time())
                 self._check_peer(connection)
             except BaseException:
                 connection.close()
@@ -410,7 +410,7 @@ class TlsEndpoint:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
         try:
-            await connection.run(self._on_message, time.time)
+            await connection.run(self._on_message, wall_time)
         finally:
             self._members.pop(connection, None)
             if link is not None and link.connection is connection:
@@ -444,7 +444,7 @@ class TlsEndpoint:
         try:
             with scope:
                 await connection.handshake(
-                    Hello(self._addr, self.identity.node_id), now=time.time()
+                    Hello(self._addr, self.identity.node_id), now=wall_time()
                 )
                 if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
                     if self.on_client is None:
@@ -506,7 +506,7 @@ class TlsEndpoint:
         connection.addr = f"{ANONYMOUS}{self._next_anonymous}"
         self._anonymous_peers[connection.addr] = connection
         try:
-            await connection.run(self._on_message, time.time)
+            await connection.run(self._on_message, wall_time)
         finally:
             self._anonymous_peers.pop(connection.addr, None)
             connection.close()
@@ -533,7 +533,7 @@ class TlsEndpoint:
             # that this node last dialed, which may be outdated.
             self._receive(peer, connection.hello.addr, message)
         elif isinstance(message, RootRequest):
-            at = time.time() if message.with_time else 0.0
+            at = wall_time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
         elif not isinstance(message, (FormOpen, FormQuestion)):
             self._receive(peer, connection.addr, message)

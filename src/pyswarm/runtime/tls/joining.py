@@ -9,7 +9,6 @@ since a worker that received a manager token could use it to join as a manager.
 from __future__ import annotations
 
 import ssl
-import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import cycle
@@ -22,6 +21,7 @@ from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated, Unavailable
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.resolver import connect_any, resolve
 from pyswarm.ioutil.shared_secret import unverified_context
@@ -92,7 +92,7 @@ async def connect_to_manager(
             tcp = await connect_any(hosts, address.port)
             connection = PeerConnection(Channel(tcp, context), dialed=True)
             try:
-                await connection.handshake(Hello(), now=time.time())
+                await connection.handshake(Hello(), now=wall_time())
             except BaseException:
                 connection.close()
                 raise
@@ -108,7 +108,7 @@ async def connect_to_manager(
 
     async def run() -> None:
         async with send:
-            await connection.run(on_message, time.time)
+            await connection.run(on_message, wall_time)
 
     refusal: SwarmError | None = None
     async with trio.open_nursery() as nursery:
@@ -136,7 +136,7 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
         response = await manager.ask(RootRequest(with_time), RootResponse)
         token.check_root(response.root)
         leaf = manager.connection.channel.peer_certificate
-        check_clock(remote, leaf, response.root, theirs=response.at, ours=time.time())
+        check_clock(remote, leaf, response.root, theirs=response.at, ours=wall_time())
         return response.root, manager.local_host
 
 
@@ -200,7 +200,7 @@ async def _join_through(
 def check_issued(credentials: Credentials, node_id: str, swarm_id: str) -> None:
     """Raise ``Unauthenticated`` unless the certificate belongs to that node and matches the key in
     ``credentials``."""
-    credentials.check(time.time())
+    credentials.check(wall_time())
     try:
         credentials.client_context()
     except ssl.SSLError:

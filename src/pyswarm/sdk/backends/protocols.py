@@ -15,7 +15,6 @@ from __future__ import annotations
 import builtins
 import copy
 import os
-import time
 from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import (
@@ -35,6 +34,7 @@ import trio
 
 from pyswarm.env import system_entropy
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk import core
@@ -122,7 +122,7 @@ class Backend(Protocol):
 
     def cluster_time(self) -> float:
         """Return the best estimate of the leader's clock, which stamps the objects."""
-        return time.time()
+        return wall_time()
 
     def entropy(self, size: int) -> bytes:
         """Return random bytes for an id. In virtual time they derive from the seed."""

@@ -31,7 +31,7 @@ from pyswarm.ioutil.determinism import (
     report_wrong_loop,
 )
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
-from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest
+from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -86,7 +86,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     runs in the same thread and on the same clock, so that its seed repeats the whole test.
 
     Sockets, subprocesses and trio's primitives raise ``Unimplemented``, and end the swarm's block
-    even if the error is caught. The clock waits for ``asyncio.to_thread``.
+    even if the error is caught. The clock waits for ``asyncio.to_thread``. If a task polls with
+    ``sleep(0)`` and never waits, time passes in small steps.
     """
 
     _ready: deque[asyncio.Handle]
@@ -105,6 +106,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         self._jobs: deque[tuple[asyncio.Future[Any], asyncio.Future[Any]]] = deque()
         """For each call in a worker thread, the thread's future and the future that the caller
         awaits."""
+        self._busy_rounds = 0  # since all tasks last waited
+        self._only_anyio_ran = False
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
 
@@ -167,8 +170,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         """Run one round. ``BaseEventLoop.run_forever`` calls this."""
         if self._guest is not None:
             self._guest.run_until_idle()
-        if not (self._ready or self._stopping or self._next_timer() <= self._now):
-            self._wait()
+        if not self._stopping:
+            self._let_time_pass()
         while self._next_timer() <= self._now:
             self._ready.append(heapq.heappop(self._timers)[2])
         for _ in range(len(self._ready)):
@@ -176,16 +179,35 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             if not handle.cancelled():
                 handle._run()
 
-    def _wait(self) -> None:
-        """Advance to the next event, now that all tasks wait."""
+    def _let_time_pass(self) -> None:
+        """Advance to the next event if all tasks wait, or by a small step if some never do."""
+        has_due_timer = self._next_timer() <= self._now
+        # anyio repeats a cancellation in every round until the task has ended. If such a round has
+        # woken no task, the next ones will not either.
+        only_anyio = bool(self._ready) and all(map(_is_anyio_cancellation, self._ready))
+        is_idle = not self._ready or (only_anyio and self._only_anyio_ran)
+        self._only_anyio_ran = only_anyio and not has_due_timer and not is_idle
+        if is_idle and not has_due_timer:
+            self._busy_rounds, step = 0, math.inf
+        else:
+            self._busy_rounds += 1
+            step = spin_step(self._busy_rounds)
+        if step:
+            held = [self._ready.popleft() for _ in range(len(self._ready))]
+            try:
+                self._wait(min(self._next_timer(), self._now + step))
+            finally:
+                self._ready.extendleft(reversed(held))
+
+    def _wait(self, limit: float) -> None:
+        """Advance to the next event, at most to ``limit``."""
         if self._jobs:
             self._finish_job()
             return
-        limit = self._next_timer()
         if self._guest is not None and self._guest.advance(limit):
             self._now = self._guest.now
         elif limit < math.inf:
-            self._now = limit
+            self._now = max(self._now, limit)
         else:
             self._sleep(None)
 
@@ -331,6 +353,10 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         await self._hold_clock(
             self.create_task(super().shutdown_default_executor(*args, **options))
         )
+
+
+def _is_anyio_cancellation(handle: asyncio.Handle) -> bool:
+    return getattr(getattr(handle, "_callback", None), "__name__", "") == "_deliver_cancellation"
 
 
 def _round_up(seconds: float) -> float:

@@ -8,7 +8,6 @@ are children of the request; the tasks' spans end later, when they run or have f
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
@@ -16,6 +15,7 @@ from typing import Any
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.loops import Loop
 from pyswarm.model import Service, Task, TaskState
 from pyswarm.runtime.node import RunningNode
@@ -54,7 +54,7 @@ async def request(
 
 
 def _nanoseconds(seconds: float) -> int:
-    return min(int(seconds * 1e9), time.time_ns())
+    return min(int(seconds * 1e9), int(wall_time() * 1e9))
 
 
 class _TaskSpans:
