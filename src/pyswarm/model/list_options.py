@@ -246,6 +246,13 @@ class ListOption:
         except (TypeError, ValueError, AttributeError):
             raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
 
+    def removal_key(self, item: Any) -> Any:
+        """Return the key that an argument of the remove option is, or has."""
+        try:
+            return self.key(self.entries(item)[0])
+        except InvalidArgument:
+            return item
+
     def removals(self, item: Any, present: Present) -> list[tuple[str, list[Any]]]:
         """Return what an argument removes. Raises ``InvalidArgument`` if it is invalid."""
         try:
