@@ -115,10 +115,12 @@ if TYPE_CHECKING:
         service_spec as service_spec,
     )
     from pyswarm.model.differences import Difference as Difference
+    from pyswarm.model.kinds import kind as kind
     from pyswarm.node.admission import (
         AdmissionFunction as AdmissionFunction,
         AdmissionRequest as AdmissionRequest,
         SwarmView as SwarmView,
+        admit as admit,
     )
     from pyswarm.node.convergence_results import (
         Blocked as Blocked,
@@ -190,6 +192,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
     from pyswarm.sdk.objects import (
+        HeldObject as HeldObject,
         ObjectChange as ObjectChange,
         ObjectHandle as ObjectHandle,
         Objects as Objects,
@@ -264,7 +267,8 @@ _NAMES_BY_MODULE = {
         Task TaskSpec TaskState UpdateConfig UpdateOrder UpdateState service_spec
     """,
     "pyswarm.model.differences": "Difference",
-    "pyswarm.node.admission": "AdmissionFunction AdmissionRequest SwarmView",
+    "pyswarm.model.kinds": "kind",
+    "pyswarm.node.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
     "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
     "pyswarm.node.inputs": "SessionBroken",
     "pyswarm.node.stack_diff": "StackChange StackDiff",
@@ -294,7 +298,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.logs": "LogOptions TaskLine",
     "pyswarm.sdk.networks": "NetworkHandle Networks",
     "pyswarm.sdk.nodes": "NodeHandle Nodes",
-    "pyswarm.sdk.objects": "ObjectChange ObjectHandle Objects",
+    "pyswarm.sdk.objects": "HeldObject ObjectChange ObjectHandle Objects",
     "pyswarm.sdk.options": """
         ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters
         SwarmSettings TaskFilters

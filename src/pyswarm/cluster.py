@@ -425,10 +425,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return sdk.events.events(self._member, after, kinds)
 
     def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
-        """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
-        a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md."""
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class,
+        a dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
+        :func:`pyswarm.kind`, or else to the name of the class. See docs/objects.md."""
         require(self._backend, "objects")
-        return sdk.Objects(self._backend, cls, kind)
+        objects = sdk.Objects(self._backend, cls, kind)
+        objects._holds = self._holds
+        return objects
+
+    @cached_property
+    def _holds(self) -> sdk.holds.Holds:
+        return sdk.holds.Holds(self)
 
     def transaction(self) -> Startable[sdk.ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
@@ -482,6 +489,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
         each change with its reason. If the rule raises, this is logged and the service stays as it
         is.
+
+        From now on, ``services.apply`` and stack deployments keep the service's number of replicas
+        unless they name one.
         """
         options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscale(self.services, service, options)
@@ -552,7 +562,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
-        ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
+        ``concurrency`` calls run at once, and one for each object. If replicas of several releases
+        run, one with the latest version of ``cls`` is active, and among those one with
+        ``finalize``. See docs/orchestrators.md.
         """
         objects = self.objects(cls, kind=kind)
         watched = sdk.controllers.parse_watches(self, watches)

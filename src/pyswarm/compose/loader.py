@@ -210,6 +210,9 @@ def _assemble(
         warnings=project.notes.warnings,
         files=files,
         places=places,
+        default_replicas=tuple(
+            full[key] for key in specs if "replicas" not in services[key].get("deploy", {})
+        ),
     )
 
 

@@ -70,6 +70,11 @@ class Stack:
     """The specs that ``docker stack deploy`` would create, for the services where they differ from
     ``services`` because it drops keys such as ``tmpfs``. This is empty in the ``compose``
     dialect."""
+    default_replicas: tuple[str, ...] = attrs.field(
+        default=(), repr=False, eq=False, metadata=since(5)
+    )
+    """The services for which the files name no number of replicas. Those of them that are
+    autoscaled keep their current number."""
 
 
 @attrs.frozen

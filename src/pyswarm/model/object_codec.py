@@ -1,9 +1,9 @@
 """The JSON in which the specs and statuses of an application's objects are stored.
 
 Versions of an application share objects during a rolling upgrade. A field that the stored JSON
-lacks gets its default, and a field that the class lacks is ignored. To preserve the ignored fields,
-an update compares the stored JSON with the result of decoding and encoding it again. The fields
-that this round trip loses are unknown to the class, and are written back unchanged.
+lacks gets its default, and a field that the class lacks is ignored, and kept by an update
+(:mod:`pyswarm.model.unknown_fields`). Other changes need a new version of the class, with functions
+that convert the JSON (:mod:`pyswarm.model.kinds`).
 
 Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
 an unknown field when they change the data, so the tags come with a checksum of the data that they
@@ -14,15 +14,16 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum
 from math import isfinite
 from types import NoneType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
-from pyswarm.errors import InvalidArgument, UndecodableObject
+from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObject, exception_text
 from pyswarm.model.converters import dumps, from_data, to_data
+from pyswarm.model.kinds import kind_of_class
 from pyswarm.model.round_trip import (
     ConversionError,
     call_at_root,
@@ -31,10 +32,24 @@ from pyswarm.model.round_trip import (
     is_record,
 )
 from pyswarm.model.type_tags import Tagged, join_tags, split_tags, untag
+from pyswarm.model.unknown_fields import (
+    AmbiguousField,
+    Part,
+    unknown_paths,
+    with_preferred_keys,
+    with_unknown,
+)
 
 T = TypeVar("T")
 
 TYPES_KEY = "$types"
+
+
+class StoredForm(NamedTuple):
+    """The JSON of a spec, and the version of the class that describes it."""
+
+    payload: bytes
+    version: int = 1
 
 
 class ObjectCodec(Generic[T]):
@@ -48,54 +63,207 @@ class ObjectCodec(Generic[T]):
                 hint="decorate the class with @attrs.frozen or @dataclass",
             )
         self.cls = cls
+        self.kind = kind_of_class(cls)
+        self.written_version = self.kind.version - (self.kind.downgrade is not None)
 
     def encode(self, spec: T, stored: bytes = b"") -> bytes:
-        """Return the JSON of ``spec``, with the fields of ``stored`` that this class lacks.
+        """Do what :meth:`write` does, for JSON of ``written_version``."""
+        return self.write(
+            spec, StoredForm(stored, self.written_version) if stored else None
+        ).payload
 
-        Raises ``InvalidArgument`` for a spec that would not be read back as it is.
+    def write(self, spec: T, stored: StoredForm | None, name: str = "") -> StoredForm:
+        """Return the stored form of ``spec``, with the fields of ``stored`` that this class lacks.
+
+        Raises ``InvalidArgument`` for a spec that would not be read back as it is, and
+        ``FailedPrecondition`` if it cannot replace ``stored``, which is the object called ``name``.
         """
-        name = self.cls.__name__
+        class_name = self.cls.__name__
         if type(spec) is not self.cls:
-            raise InvalidArgument(f"the spec must be a {name}, not a {type(spec).__name__}")
+            raise InvalidArgument(f"the spec must be a {class_name}, not a {type(spec).__name__}")
+        if stored is not None:
+            self.check_version(stored.version, name)
         try:
-            data = to_data(spec, self.cls, "json")
-            return _serialize(self._merged(spec, data, _parse(stored)) if stored else data)
+            data, version = self._write(spec, stored)
+            return StoredForm(_serialize(data), version)
         except ConversionError as problem:
             raise InvalidArgument(
-                f"this {name} cannot be stored: {problem}",
+                f"this {class_name} cannot be stored: {problem}",
                 hint="give each field a value of its declared type, and let the constructor "
                 "accept the values of the fields unchanged",
                 details={"field": f"${problem.path}"},
             ) from problem
+        except AmbiguousField as field:
+            raise FailedPrecondition(
+                f"the object {name} has the field ${field.path}, which this {class_name} lacks, "
+                "and the update does not show which item keeps it",
+                hint="update the object with the release that has the field, keep the id or name "
+                "of each changed item, or remove and add items in separate updates",
+                details={"field": f"${field.path}"},
+            ) from None
 
-    def decode(self, payload: bytes, name: str) -> T:
+    def decode(self, payload: bytes, name: str, version: int = 1) -> T:
         """Return the spec of the object called ``name``. Raises ``UndecodableObject``."""
+        self.check_version(version, name)
         try:
-            spec: T = from_data(call_at_step("", _parse, payload), self.cls, "json")
+            return self._read(call_at_step("", _parse, payload), version)[0]
         except ConversionError as problem:
+            is_earlier = version < self.kind.version
             raise UndecodableObject(
                 f"the object {name} is not a valid {self.cls.__name__}: {problem}",
-                hint="give new fields a default, or replace the object's spec",
+                hint=f"{'correct the upgrade' if is_earlier else 'give new fields a default'}, "
+                "or replace the object's spec",
             ) from problem
-        return spec
 
-    def _merged(self, spec: T, data: Any, stored: Any) -> Any:
-        """Add the unknown fields of ``stored``, unless they would change what ``data`` means."""
-        try:
-            known = to_data(from_data(stored, self.cls, "json"), self.cls, "json")
-        except ConversionError:  # the update repairs the object, and replaces whole fields
-            if not type(data) is type(stored) is dict:
-                return data
-            known = {key: stored[key] for key in data if key in stored}
-        merged = _with_unknown(data, stored, known)
-        # The stored value is tried first, so that writing 2.0 over 2 is not a change.
-        for candidate in [stored, merged] if merged == stored else [merged]:
-            if candidate is data:
-                break  # `to_data` has checked it
+    def check_version(self, version: int, name: str) -> None:
+        """Raise ``UndecodableObject`` if ``version`` is later than that of the class."""
+        if version > self.kind.version:
+            raise UndecodableObject(
+                f"the object {name} is stored as version {version}, but this "
+                f"{self.cls.__name__} is version {self.kind.version}",
+                hint=f"use a release of the application that has version {version}",
+                details={"stored_version": version, "class_version": self.kind.version},
+            )
+
+    def _read(self, data: Any, version: int) -> tuple[T, Any]:
+        """Return the spec, and its data after any upgrade."""
+        upgrade = self.kind.upgrade
+        if upgrade is not None and version < self.kind.version:
+            step = f"the upgrade from version {version} to {self.kind.version}"
+            data = _converted(step, lambda plain: upgrade(plain, version), data)
             with suppress(ConversionError):
-                call_at_step("", check_same, spec, from_data(candidate, self.cls, "json"))
+                return from_data(data, self.cls, "json"), data
+            data = split_tags(data)[0]  # the upgrade may have changed what a tag describes
+        return from_data(data, self.cls, "json"), data
+
+    def _write(self, spec: T, stored: StoredForm | None) -> tuple[Any, int]:
+        """Return the data to store, and its version."""
+        own = self.kind.version
+        data = _parse(stored.payload) if stored else None
+        version = stored.version if stored else own
+        try:
+            old, upgraded = self._read(data, version) if stored else (None, None)
+        except ConversionError:  # the update repairs the object
+            old, upgraded = None, data if version == own else None
+        current = self._merged(spec, old, upgraded)
+        if self.kind.downgrade is None:
+            return current, own
+        previous = self._downgraded(current)
+        if problem := self._read_back_problem(spec, previous, own - 1):
+            if stored and version == own:  # the previous release cannot read it now either
+                return current, own
+            raise InvalidArgument(
+                f"this {self.cls.__name__} cannot be stored as version {own - 1}, because "
+                f"downgrade and upgrade do not restore it: {problem}",
+                hint="let both functions pass the field on, or wait for the release that has "
+                "no downgrade",
+                details={"field": f"${problem.path}"},
+            )
+        if old is not None and version == own - 1:  # the upgrade may have left out stored fields
+            with suppress(ConversionError):
+                known = self._downgraded(self._merged(old, old, upgraded))
+                merged = with_unknown(Part(previous), data, Part(known))
+                if not self._read_back_problem(spec, merged, version):
+                    return merged, version
+        # A later release may have added fields that the downgrade would drop.
+        if (
+            stored
+            and version == own
+            and any(unknown_paths(current, Part(self._read(previous, own - 1)[1])))
+        ):
+            return current, own
+        return previous, own - 1
+
+    def _downgraded(self, data: Any) -> Any:
+        assert self.kind.downgrade is not None
+        return _converted("the downgrade", self.kind.downgrade, data)
+
+    def _merged(self, spec: T, old: T | None, stored: Any) -> Any:
+        """Return the data of ``spec`` with the unknown fields of ``stored``, which is read as
+        ``old``, unless they would change what the data means."""
+        new = Part(to_data(spec, self.cls, "json"), spec)
+        candidates = [with_preferred_keys(new)]
+        known = None
+        with suppress(ConversionError):
+            known = None if old is None else Part(to_data(old, self.cls, "json"), old)
+        if known is None and type(new.data) is type(stored) is dict:  # replace whole fields
+            keys = {key for field in new.data for key in new.keys_of(field)}
+            unknown = {key: content for key, content in stored.items() if key not in keys}
+            candidates.insert(0, unknown | candidates[0])
+        elif known is not None:
+            merged = with_unknown(new, stored, known)
+            # Another version of the class may use other tags, which is not a change.
+            is_unchanged = split_tags(merged)[0] == split_tags(stored)[0]
+            candidates[:0] = [stored, merged] if is_unchanged else [merged]
+        for candidate in candidates:
+            if candidate == new.data and candidate is candidates[-1]:
+                break  # `to_data` has checked it
+            if not self._read_back_problem(spec, candidate, self.kind.version):
                 return candidate
-        return data
+        return new.data
+
+    def _read_back_problem(self, spec: T, data: Any, version: int) -> ConversionError | None:
+        """Return the reason why ``data`` would not be read as ``spec``, if there is one."""
+        back = None
+        try:
+            back = self._read(data, version)[0]
+            call_at_step("", check_same, spec, back)
+        except ConversionError as problem:
+            # A conversion between versions cannot keep every type: 2 may come back as 2.0.
+            return None if version < self.kind.version and back == spec else problem
+        return None
+
+
+def _converted(step: str, function: Callable[[Any], Any], data: Any) -> Any:
+    """Apply the application's upgrade or downgrade, which sees no tags, and restore the tags."""
+    plain, originals = split_tags(data)[0], dict[int, tuple[Any, Any]]()
+    _note_originals(plain, data, originals)
+    try:
+        result = function(plain)
+        if type(result) is not dict and type(plain) is dict:
+            raise TypeError(f"it returned a {type(result).__name__}, not a dict")
+        return _with_tags(result, data, originals)
+    except Exception as error:
+        raise ConversionError(f"{step} failed: {exception_text(error)}") from error
+
+
+def _note_originals(plain: Any, tagged: Any, originals: dict[int, tuple[Any, Any]]) -> None:
+    """Record the tagged form of each part by its identity, since the function may move it."""
+    content = untag(tagged)[1]
+    if type(plain) in (dict, list) or (type(plain) is str and type(tagged) is Tagged):
+        originals[id(plain)] = plain, tagged
+    if type(plain) is dict:
+        plain, content = list(plain.values()), list(content.values())
+    for pair in zip(plain, content, strict=True) if type(plain) is list else ():
+        _note_originals(*pair, originals)
+
+
+def _with_tags(plain: Any, before: Any, originals: dict[int, tuple[Any, Any]]) -> Any:
+    """Return ``plain`` with the tags that it had, or else those of what was in its place."""
+    before = originals.get(id(plain), (None, before))[1]
+    tag, content = untag(before)
+    if type(plain) is dict and all(type(key) is str for key in plain):
+        old = {untag(key)[1]: key for key in content} if type(content) is dict else {}
+        data: Any = {
+            old.get(key, key): _with_tags(
+                item, content[old[key]] if key in old else None, originals
+            )
+            for key, item in plain.items()
+        }
+        is_same = bool(old.keys() & plain.keys()) or id(plain) in originals
+    elif type(plain) is list:
+        is_same = type(content) is list
+        places = content if is_same and len(content) == len(plain) else [None] * len(plain)
+        data = [_with_tags(*pair, originals) for pair in zip(plain, places, strict=True)]
+    elif type(plain) in (str, int, float, bool, NoneType):
+        data, is_same = plain, type(plain) is type(content) and plain == content
+    else:  # a tuple, a date, or one of the application's classes
+        return to_data(plain, Any, "json", _is_application_class)
+    return Tagged(tag, data) if tag and is_same else data
+
+
+def _is_application_class(cls: type) -> bool:
+    return is_record(cls) or issubclass(cls, Enum)
 
 
 def encode_status(status: object) -> bytes:
@@ -115,7 +283,7 @@ def encode_status(status: object) -> bytes:
         )
     try:
         value = dict(status) if isinstance(status, Mapping) else status
-        data = to_data(value, Any, "json", lambda cls: is_record(cls) or issubclass(cls, Enum))
+        data = to_data(value, Any, "json", _is_application_class)
         if type(data) is not dict:
             raise ConversionError("the model does not convert to a dict")
         return _serialize(data)
@@ -182,40 +350,3 @@ def _sorted(data: Any) -> Any:
     if type(data) is dict:
         return {key: _sorted(data[key]) for key in sorted(data, key=lambda key: untag(key)[1])}
     return [_sorted(item) for item in data] if type(data) is list else data
-
-
-def _text(data: Any) -> str:
-    return dumps(split_tags(data)[0])
-
-
-def _with_unknown(new: Any, stored: Any, known: Any) -> Any:
-    """Return ``new`` with everything that ``stored`` has and ``known`` lacks."""
-    stored, known = untag(stored)[1], untag(known)[1]
-    if type(new) is Tagged:
-        return Tagged(new.tag, _with_unknown(new.data, stored, known))
-    if stored == known or not type(new) is type(stored) is type(known):
-        return new
-    if isinstance(new, dict):
-        unknown = {key: content for key, content in stored.items() if key not in known}
-        return unknown | {
-            key: _with_unknown(content, stored.get(key), known.get(key))
-            for key, content in new.items()
-        }
-    if isinstance(new, list) and len(stored) == len(known):
-        return _items_with_unknown(new, stored, known)
-    return new
-
-
-def _items_with_unknown(new: list[Any], stored: list[Any], known: list[Any]) -> list[Any]:
-    """Add the unknown fields to each item of a list. Each new item is paired with an equal old
-    item, or else with the unpaired old item at its position."""
-    positions: dict[str, list[int]] = {}
-    for position in reversed(range(len(known))):
-        positions.setdefault(_text(known[position]), []).append(position)
-    origins = [equal.pop() if (equal := positions.get(_text(item))) else None for item in new]
-    unpaired = {position for rest in positions.values() for position in rest}
-    merged = []
-    for position, (item, origin) in enumerate(zip(new, origins, strict=True)):
-        old = position if origin is None and position in unpaired else origin
-        merged.append(item if old is None else _with_unknown(item, stored[old], known[old]))
-    return merged

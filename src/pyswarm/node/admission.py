@@ -1,4 +1,4 @@
-"""Admission: the application's functions that validate or change service specs.
+"""Admission: the application's functions that validate or change services and objects.
 
 The functions run inside the turn, in the handlers that every entry point shares. A function
 therefore sees all earlier requests, even requests of the same turn, and two callers cannot both use
@@ -9,20 +9,31 @@ nothing else.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Generic, TypeAlias
 
 import attrs
+from typing_extensions import TypeVar
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, UndecodableObject
 from pyswarm.exports import exported_by
 from pyswarm.machine import Caller
-from pyswarm.model import Network, Node, Service, ServiceSpec, Task
+from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
+from pyswarm.model.kinds import check_kind
+from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
+from pyswarm.model.object_codec import ObjectCodec, StoredForm
+from pyswarm.node.objects import object_name, objects_of
 from pyswarm.node.plugins import ADMISSION, missing_plugins, plugin_name
 from pyswarm.store import Reader, Transaction
 
 ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error
+_KIND_SEPARATOR = "@"  # as in the plug-in name ``never_shrinks@Database``
+
+T = TypeVar("T")
+S = TypeVar("S", default=ServiceSpec)
 
 
 @exported_by("pyswarm")
@@ -56,22 +67,39 @@ class SwarmView:
         """Return all networks. Service specs refer to them by id."""
         return list(self._reader.networks())
 
+    def objects(self, cls: type[T], *, kind: str | None = None) -> dict[str, T]:
+        """Return the specs of a kind's objects by name, without those that do not fit ``cls``."""
+        codec, specs = ObjectCodec(cls), {}
+        for resource in objects_of(self._reader, kind or codec.kind.name):
+            name = object_name(resource)
+            with suppress(UndecodableObject):
+                specs[name] = codec.decode(resource.spec.payload, name, resource.spec.class_version)
+        return specs
+
 
 @exported_by("pyswarm")
 @attrs.frozen
-class AdmissionRequest:
-    """The second argument of an admission function. It is valid only during the call."""
+class AdmissionRequest(Generic[S]):
+    """The second argument of an admission function. It is valid only during the call.
+
+    For the objects of a class, its type is ``AdmissionRequest[cls]``.
+    """
 
     caller: Caller
     """Who made the request."""
-    old: ServiceSpec | None
-    """The spec that would be replaced; None for a new service."""
+    old: S | None
+    """The spec that would be replaced; None for a new service or object, and for an object whose
+    stored spec does not fit its class."""
     view: SwarmView = attrs.field(repr=False)
     """The swarm, with all earlier requests applied."""
     is_rollback: bool = False
     """Whether the spec is the service's previous spec, in a manual or automatic rollback."""
     is_dry_run: bool = False
     """Whether this is a what-if query or a stack diff, which stores nothing."""
+    name: str = ""
+    """The name of the service or object."""
+    labels: Labels = no_labels
+    """The labels that the request gives it."""
 
 
 AdmissionFunction: TypeAlias = Callable[[ServiceSpec, AdmissionRequest], ServiceSpec | None]
@@ -96,6 +124,62 @@ def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFu
     return functions
 
 
+def admit(
+    cls: type[T],
+    function: Callable[[T, AdmissionRequest[T]], T | None],
+    *,
+    kind: str | None = None,
+) -> AdmissionFunction:
+    """Return an entry for a node's ``admission`` list that passes objects of ``cls`` to
+    ``function``.
+
+    The leader calls ``function(spec, request)`` for every creation and change of such an object. It
+    returns the spec to store, or None to store it unchanged, or raises a ``SwarmError`` to refuse
+    it. ``kind`` is as in ``Cluster.objects``. The swarm records the plug-in under a name such as
+    ``admission:never_shrinks@Database``.
+    """
+    codec = ObjectCodec(cls)
+    check_kind(kind := codec.kind.name if kind is None else kind)
+    given: Any = function
+    admission_functions([given])
+    return _ObjectAdmission(cls, function, kind)
+
+
+@attrs.frozen
+class _ObjectAdmission(Generic[T]):
+    """An admission function for the objects of one kind."""
+
+    cls: type[T]
+    function: Callable[[T, AdmissionRequest[T]], T | None]
+    kind: str
+
+    @property
+    def name(self) -> str:
+        return plugin_name(self.function) + _KIND_SEPARATOR + self.kind
+
+    def __call__(self, spec: ServiceSpec, request: AdmissionRequest) -> None:
+        """Admit every service."""
+
+    def read_old(self, old: ResourceSpec | None, name: str) -> T | None:
+        if old is None:
+            return None
+        codec = ObjectCodec(self.cls)
+        codec.check_version(old.class_version, name)
+        with suppress(UndecodableObject):  # it must be possible to repair the object
+            return codec.decode(old.payload, name, old.class_version)
+        return None
+
+    def apply(self, spec: ResourceSpec, request: AdmissionRequest[T]) -> ResourceSpec:
+        codec, stored = ObjectCodec(self.cls), StoredForm(spec.payload, spec.class_version)
+        decode = partial(codec.decode, spec.payload, request.name, spec.class_version)
+        result = _result(self.function(decode(), request), self.cls)
+        # The function may have changed its argument, so that cannot serve for the comparison.
+        if result is None or result == decode():
+            return spec
+        payload, version = codec.write(result, stored, request.name)
+        return replace(spec, payload=payload, class_version=version)
+
+
 @attrs.frozen
 class Admission:
     """The admission functions of one manager. ``caller`` overrides the transaction's caller, for
@@ -109,39 +193,72 @@ class Admission:
         self, tx: Transaction, spec: ServiceSpec, old: ServiceSpec | None, *, is_rollback: bool
     ) -> ServiceSpec:
         """Pass ``spec`` through the functions in order, and return the result."""
-        if tx.has_swarm and tx.swarm.plugins:
-            self._check_none_missing(tx)
+        self._check_none_missing(tx, "")
         if not self.functions:
             return spec
-        caller = self.caller or tx.caller or Caller()
-        request = AdmissionRequest(caller, old, SwarmView(tx), is_rollback, self.is_dry_run)
+        request = self._request(tx, old, spec.name, spec.labels, is_rollback)
         for function in self.functions:
-            spec = _call(function, spec, request)
+            with _blaming(function, f"service {spec.name}"):
+                result = _result(function(spec, request), ServiceSpec) or spec
+                if result.name != spec.name:
+                    raise ValueError("it renamed the service")
+            spec = result
         return spec
 
-    def _check_none_missing(self, view: Reader) -> None:
+    def admit_object(
+        self, tx: Transaction, spec: ResourceSpec, old: ResourceSpec | None
+    ) -> ResourceSpec:
+        """Pass an object through the functions for its kind in order, and return the result."""
+        self._check_none_missing(tx, spec.kind)
+        name = spec.name.partition("/")[2]
+        for function in self.functions:
+            if isinstance(function, _ObjectAdmission) and function.kind == spec.kind:
+                with _blaming(function, f"{spec.kind} {name}"):
+                    before = function.read_old(old, name)
+                    spec = function.apply(spec, self._request(tx, before, name, spec.labels))
+        return spec
+
+    def _request(
+        self, tx: Transaction, old: T | None, name: str, labels: Labels, is_rollback: bool = False
+    ) -> AdmissionRequest[T]:
+        caller, view = self.caller or tx.caller or Caller(), SwarmView(tx)
+        return AdmissionRequest(caller, old, view, is_rollback, self.is_dry_run, name, labels)
+
+    def _check_none_missing(self, view: Reader, kind: str) -> None:
+        """Check the functions for the objects of ``kind``, or for services if it is empty."""
+        if not view.has_swarm or not view.swarm.plugins:
+            return
         names = [ADMISSION + plugin_name(function) for function in self.functions]
-        if missing := missing_plugins(view, names, ADMISSION):
+        lacking = missing_plugins(view, names, ADMISSION)
+        if missing := [name for name in lacking if _guarded_kind(name) == kind]:
+            subject = f"{kind} objects" if kind else "services"
             raise FailedPrecondition(
-                f"services cannot be changed, because the deciding manager lacks {missing[0]}",
+                f"{subject} cannot be changed, because the deciding manager lacks {missing[0]}",
                 hint="start every manager with that admission function, or retire it with "
                 f"cluster.remove_plugin({missing[0]!r})",
-                details={"plugins": list(missing)},
+                details={"plugins": missing},
             )
 
 
-def _call(function: AdmissionFunction, spec: ServiceSpec, request: AdmissionRequest) -> ServiceSpec:
+def _guarded_kind(plugin: str) -> str:
+    """Return the kind in the name of a plug-in for objects, or "" for a plug-in for services."""
+    return plugin.rpartition(_KIND_SEPARATOR)[2] if _KIND_SEPARATOR in plugin else ""
+
+
+def _result(result: object, cls: type[T]) -> T | None:
+    """Check what a function has returned."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if result is not None and not isinstance(result, cls):
+        raise TypeError(f"it returned a {type(result).__name__}, expected a spec or None")
+    return result
+
+
+@contextmanager
+def _blaming(function: AdmissionFunction, subject: str) -> Iterator[None]:
+    """Name ``function`` in the errors of this block, and turn unexpected ones into refusals."""
     try:
-        result = function(spec, request)
-        if inspect.iscoroutine(result):
-            result.close()
-        if result is None:
-            return spec
-        if not isinstance(result, ServiceSpec):
-            raise TypeError(f"it returned a {type(result).__name__}, expected a spec or None")
-        if result.name != spec.name:
-            raise ValueError("it renamed the service")
-        return result
+        yield
     except SwarmError as refusal:
         refusal.details = {**refusal.details, "admission": plugin_name(function)}
         raise
@@ -149,7 +266,7 @@ def _call(function: AdmissionFunction, spec: ServiceSpec, request: AdmissionRequ
         name = plugin_name(function)
         text = truncated(ascii(error), ERROR_CHARACTERS_MAX)
         raise FailedPrecondition(
-            f"the admission function {name} failed on service {spec.name}: {text}",
+            f"the admission function {name} failed on {subject}: {text}",
             hint="fix the function; to refuse a spec, it should raise an error of pyswarm.errors",
             details={"admission": name},
         ) from error

@@ -16,6 +16,7 @@ from pyswarm.model.limits import Limit
 from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references
 from pyswarm.model.requests import CreateObject, RemoveObject, Step, UpdateObject
 from pyswarm.node.objects import stored_name
+from pyswarm.node.rotations import by_name
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.store import Reader
 
@@ -66,8 +67,11 @@ def resolve_references(view: Reader, step: Step) -> Step:
         """Add the id to a reference. A reference to a missing object is left unchanged, and is
         rejected later."""
         kind, id, name, _ = reference_parts(reference)
-        existing = None if id else view.by_name(kind, name)
-        return with_id_and_name(reference, existing.id, name) if existing is not None else reference
+        existing = None if id else by_name(view, kind, name)
+        if existing is None:
+            return reference
+        is_rotated = existing.spec.name.lower() != name.lower()
+        return with_id_and_name(reference, existing.id, existing.spec.name if is_rotated else name)
 
     task = with_references(spec.task, with_id)
     changed: Any = attrs.evolve(spec, task=task)

@@ -2,7 +2,7 @@
 
 An object is a ``Resource`` named ``Kind/name``, which makes names unique within a kind. The kind is
 an ``Extension``, registered with its first object. Specs and statuses are JSON that managers store
-without reading it, so managers need none of the application's classes.
+without reading it, so managers need the application's classes only for admission.
 
 Updates are checked against an object's ``generation`` rather than its version, so that a status
 that a controller has written meanwhile causes no conflict.
@@ -10,7 +10,6 @@ that a controller has written meanwhile causes no conflict.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING
 
 from pyswarm.errors import (
@@ -19,14 +18,19 @@ from pyswarm.errors import (
     InvalidArgument,
     NotFound,
     OutOfSequence,
+    UndecodableObject,
 )
 from pyswarm.machine import Reason
 from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
+from pyswarm.model.formats import check_within
+from pyswarm.model.kinds import RESERVED_PREFIX as RESERVED_PREFIX, check_kind as check_kind
 from pyswarm.model.limits import NAME_CHARACTERS, OBJECT_BYTES, STATUS_BYTES, check_spec
 from pyswarm.model.requests import (
     CreateObject,
+    Fence,
     RecordOutcomes,
     RemoveObject,
+    RequestScope,
     SetFinalizer,
     UpdateObject,
 )
@@ -38,8 +42,11 @@ from pyswarm.store.indexes import OWNABLE_KINDS
 if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler
     from pyswarm.node.context import Context
 
-RESERVED_PREFIX = "pyswarm."  # the prefix of the kinds that pyswarm itself stores as resources
-_KIND = re.compile(r"\w[\w.-]{0,63}")
+RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
+
+STUCK_S = 600.0
+"""An object that has failed, hung or waited for its finalizer for this long makes the swarm
+unhealthy. That allows for a retry after the controller's longest back-off."""
 
 
 def stored_name(kind: str, name: str) -> str:
@@ -63,17 +70,36 @@ def objects_of(view: Reader, kind: str) -> list[Resource]:
     return view.select("resource", "kind", kind)
 
 
-def check_kind(kind: str) -> None:
-    """Raise ``InvalidArgument`` unless an application may use this name for a kind."""
-    if not isinstance(kind, str) or not _KIND.fullmatch(kind):
-        raise InvalidArgument(
-            f"invalid name of a kind: {kind!r}",
-            hint="use 1 to 64 letters, digits, '_', '.' and '-'",
-        )
-    if kind.lower().startswith(RESERVED_PREFIX):
-        raise InvalidArgument(
-            f"kinds that begin with '{RESERVED_PREFIX}' are reserved", hint="choose another name"
-        )
+def controller_lock(kind: str) -> str:
+    """Return the name of the lock that the active controller of a kind holds."""
+    return f"controller/{kind}"
+
+
+def controller_rank(version: int, has_finalizer: bool) -> int:
+    """Return the rank of a controller's lock. A later version of the class outranks an earlier
+    one, and within a version a controller with a finalizer outranks one without."""
+    return 2 * (version - 1) + has_finalizer
+
+
+def _newest_controller_rank(view: Reader, kind: str) -> int:
+    queue = view.select("lock", "queue", controller_lock(kind))
+    return max((int(lock.rank) for lock in queue), default=0)
+
+
+def object_problem(resource: Resource, now: float) -> str:
+    """Describe an object that has been stuck for ``STUCK_S``; return "" for any other object."""
+    since = resource.unsettled_since or resource.updated_at  # earlier releases have only the latter
+    if resource.pending_delete and now - since >= STUCK_S:
+        problem = "has been waiting for its finalizer"
+    elif resource.error and now - since >= STUCK_S:
+        problem = "has been failing"
+    elif resource.running_since and now - (since := resource.running_since) >= STUCK_S:
+        problem = "has had a call of its controller running"
+    else:
+        return ""
+    error = f": {resource.error}" if resource.error else ""
+    minutes = int(now - since) // 60
+    return f"{resource.spec.kind} {object_name(resource)} {problem} for {minutes} minutes{error}"
 
 
 def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
@@ -87,10 +113,12 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     _register(tx, kind, context)
     if (existing := find_object(tx, kind, name)) is not None:
         hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
-        raise AlreadyExists(f"{kind} {name} already exists", hint=hint)
-    spec = _checked_spec(
-        ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels)
-    )
+        raise AlreadyExists(
+            f"{kind} {name} already exists", hint=hint, details={"name": existing.spec.name}
+        )
+    version = request.class_version or 1
+    spec = ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels, version)
+    spec = _admitted_spec(tx, spec, None, context)
     resource = Resource(free_id(tx, "resource", context.rng), spec, generation=1)
     return tx.create(resource, Reason("create-object", (spec.name,)))
 
@@ -103,9 +131,20 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
             f"{current.spec.kind} {object_name(current)} is being removed",
             hint="wait for its finalizer, then create it again",
         )
-    spec = _checked_spec(
-        replace(current.spec, payload=request.payload, labels=request.labels), current.spec
+    stored_version, version = current.spec.class_version, request.class_version or 1
+    if not request.class_version and stored_version > 1:
+        if request.payload != current.spec.payload:
+            raise UndecodableObject(
+                f"the object {object_name(current)} is stored as version {stored_version}, but "
+                "the writer's class is version 1",
+                hint=f"use a release of the application that has version {stored_version}",
+            )
+        version = stored_version
+    spec = replace(
+        current.spec, payload=request.payload, labels=request.labels, class_version=version
     )
+    if spec != current.spec:
+        spec = _admitted_spec(tx, spec, current.spec, context)
     if spec == current.spec:
         return current
     because = Reason("update-object", (spec.name,))
@@ -115,14 +154,28 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
 def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> None:
     """Remove an object, or mark it for its finalizer."""
     current = _get_at_generation(tx, request.id, request.generation)
+    if request.force and current.pending_delete and context.scope is not None:
+        _check_not_outranked(tx, current.spec.kind, context.scope)
     discard(tx, current, Reason("remove-object", (current.spec.name,)), force=request.force)
 
 
+def _check_not_outranked(view: Reader, kind: str, scope: RequestScope) -> None:
+    """Refuse to let a controller complete a removal while a newer controller waits to take over."""
+    for lock in view.select("lock", "queue", controller_lock(kind)):
+        is_caller = Fence(lock.name, lock.token) in scope.fences
+        if is_caller and lock.rank < _newest_controller_rank(view, kind):
+            raise FailedPrecondition(f"the removal is left to a newer controller of {kind}")
+
+
 def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> None:
-    """Record whether removed objects of a kind wait for their controller."""
+    """Record whether removed objects of a kind wait for their controller. The requirement stays
+    while the newest of the kind's controllers has a finalizer."""
     extension = _register(tx, request.kind, context)
+    if not request.enabled and _newest_controller_rank(tx, request.kind) % 2:
+        return
+    version = max(extension.finalizer_version, request.class_version) if request.enabled else 1
     because = Reason("set-finalizer", (request.kind,))
-    tx.update(replace(extension, has_finalizer=request.enabled), because)
+    tx.update(replace(extension, has_finalizer=request.enabled, finalizer_version=version), because)
 
 
 def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) -> None:
@@ -135,6 +188,7 @@ def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) 
         STATUS_BYTES.check(len(status))
         if (current := tx.get("resource", id)) is not None:
             because = Reason("reconcile-failed", (error,)) if error else Reason("reconciled")
+            is_unsettled = error or current.pending_delete
             tx.change(
                 current,
                 because,
@@ -142,17 +196,20 @@ def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) 
                 status=status,
                 error=error,
                 running_since=0.0,
+                unsettled_since=(current.unsettled_since or tx.now) if is_unsettled else 0.0,
             )
 
 
 def adopt(tx: Transaction, mark: int, owner: str) -> None:
     """Make the object with the id ``owner`` the owner of everything that a request has created
-    since ``mark``.
+    since ``mark``. A rotated secret or config keeps the owner of the version that it replaces.
 
     Raises ``NotFound`` if the request has created something and the owner is gone.
     """
     for kind, old, new, because in tx.changes_since(mark):
         if old is None and kind in OWNABLE_KINDS and (created := tx.get(kind, new.id)) is not None:
+            if getattr(created, "predecessors", None) is not None:
+                continue
             if not owner_exists(tx, owner):
                 raise NotFound(f"the object that would own {kind} {created.spec.name} was removed")
             tx.change(created, because, owner=owner)
@@ -172,11 +229,17 @@ def _register(tx: Transaction, kind: str, context: Context) -> Extension:
     return extension
 
 
-def _checked_spec(spec: ResourceSpec, stored: ResourceSpec | None = None) -> ResourceSpec:
+def _admitted_spec(
+    tx: Transaction, spec: ResourceSpec, stored: ResourceSpec | None, context: Context
+) -> ResourceSpec:
     OBJECT_BYTES.check(len(spec.payload))
     if spec.labels:
         check_spec(spec, stored)
-    return spec
+    admitted = context.admission.admit_object(tx, spec, stored)
+    if admitted is not spec:
+        OBJECT_BYTES.check(len(admitted.payload))
+        check_within(admitted, tx.swarm.format)
+    return admitted
 
 
 def _get_at_generation(tx: Transaction, id: str, generation: int) -> Resource:

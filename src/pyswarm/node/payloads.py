@@ -22,6 +22,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
+from pyswarm.node.rotations import by_name, predecessors_of
 from pyswarm.secretstore import (
     Kind,
     already_exists_error,
@@ -59,6 +60,14 @@ def _create(
     created = cls(
         id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of
     )
+    if request.replaces:
+        replaced = [tx.need(kind, replaced_id) for replaced_id in request.replaces]
+        created = replace(created, predecessors=predecessors_of(replaced), owner=replaced[0].owner)
+    elif not tx.by_name(kind, spec.name) and (rotated := by_name(tx, kind, spec.name)):
+        raise AlreadyExists(
+            f"{kind} {spec.name} already exists, and was rotated to {rotated.spec.name}",
+            hint=f"rotate it again to change its content, or remove {rotated.spec.name} first",
+        )
     try:
         written: Secret | Config = tx.create(created, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the conflict is in the name, since the id is new

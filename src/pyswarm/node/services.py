@@ -44,10 +44,12 @@ from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.node.batch import resolve_references
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
+from pyswarm.node.rotations import without_reverted_rotations
 from pyswarm.node.stack_record import delete_unused_undo_plan
 from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.autoscale import REASON_MAX, scaling_reason
+from pyswarm.orchestrator.rollbacks import check_not_rolled_back, rollback_record
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
 from pyswarm.secretstore import check_references
@@ -92,6 +94,8 @@ def _service_id(reader: Reader, name: str) -> str:
 def update_service(tx: Transaction, request: UpdateService, context: Context) -> Service:
     """Give a service a new spec, roll it back to its previous spec, or resume its paused update."""
     service: Service = tx.need("service", request.service_id)
+    if request.autoscale:
+        return tx.update(replace(service, is_autoscaled=True), Reason("autoscale-service"))
     if request.resume:
         return _resume_update(tx, service, request.version)
     if request.rollback or request.spec is None:
@@ -100,11 +104,16 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         return _rescale(tx, service, request.spec, request, context)
     stored_specs = (service.spec, service.previous_spec)
     requested = _validate_spec(tx, _with_current_names(tx, request.spec, *stored_specs), context)
-    spec = _run_admission(tx, requested, service.spec, context)
+    spec = requested
+    if context.scope is not None and context.scope.owner:
+        spec = without_reverted_rotations(tx, spec, service.spec)
+    spec = _run_admission(tx, spec, service.spec, context)
     if spec != requested and spec == service.spec:
         # `apply` and stacks cannot tell that admission will restore the stored spec. Writing the
         # spec again would rerun a job, and lose the previous spec.
         return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
+    if context.scope is not None:  # a controller or singleton, which would repeat it without end
+        check_not_rolled_back(service, spec, tx.now)
     return _write_update(tx, service, spec, request, context)
 
 
@@ -283,6 +292,7 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     status = None
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
+        service = replace(service, rolled_back=rollback_record(service, status.message, tx.now))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
     return _write_spec(tx, service, spec, spec_version, status, reason, version, context)

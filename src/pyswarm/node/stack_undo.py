@@ -40,7 +40,13 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.node.stack_record import UndoPlan, undo_plan
-from pyswarm.node.stacks import id_or_name, ids_in_use, is_equivalent_spec, stack_name
+from pyswarm.node.stacks import (
+    id_or_name,
+    ids_in_use,
+    is_equivalent_spec,
+    stack_name,
+    with_autoscaled_replicas,
+)
 from pyswarm.secretstore import version_of
 from pyswarm.store import Reader
 
@@ -207,7 +213,7 @@ def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
         return False
     # The record has names instead of ids.
     task = attrs.evolve(before.task, networks=service.spec.task.networks)
-    return service.spec == attrs.evolve(before, task=task)
+    return service.spec == with_autoscaled_replicas(attrs.evolve(before, task=task), service)
 
 
 def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
@@ -241,9 +247,11 @@ def _service_step(view: Reader, step: Step) -> Iterator[Step]:
         service = view.by_name("service", spec.name)
         if service is None:
             yield CreateService(spec)
-        elif is_equivalent_spec(spec, service.spec):
             return
-        elif service.previous_spec is not None and is_equivalent_spec(spec, service.previous_spec):
+        spec = with_autoscaled_replicas(spec, service)
+        if is_equivalent_spec(spec, service.spec):
+            return
+        if service.previous_spec is not None and is_equivalent_spec(spec, service.previous_spec):
             yield UpdateService(service.id, service.version, rollback=True)
         else:
             yield UpdateService(service.id, service.version, spec)

@@ -48,12 +48,12 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
+from pyswarm.node.rotations import Payload as Payload, with_current_versions
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.orchestrator.task import has_ended, is_wanted
 from pyswarm.secretstore import Kind, version_of
 from pyswarm.store import Reader
 
-Payload = Secret | Config
 PAYLOAD_KINDS: tuple[Kind, Kind] = ("secret", "config")
 SERVICE_STEPS = (CreateService, UpdateService, RemoveService)
 
@@ -112,6 +112,8 @@ class ChosenVersion:
     is_new: bool = False
     sealed: Sealed | None = attrs.field(default=None, repr=False)
     """The payload of a new version; None if a driver provides it."""
+    is_rotated: bool = False
+    """Whether a rotation has replaced the payload in the stack's files by this version."""
 
 
 def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> list[Payload]:
@@ -212,6 +214,13 @@ def with_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     if spec.task.force_update or not current.task.force_update:
         return spec
     return attrs.evolve(spec, task=attrs.evolve(spec.task, force_update=current.task.force_update))
+
+
+def with_autoscaled_replicas(spec: ServiceSpec, current: Service) -> ServiceSpec:
+    """Return ``spec`` with the number of replicas of ``current``, if an autoscaler manages that."""
+    if current.is_autoscaled and type(spec.mode) is type(current.spec.mode):
+        return attrs.evolve(spec, mode=current.spec.mode)
+    return spec
 
 
 def is_equivalent_spec(wanted: ServiceSpec, present: ServiceSpec) -> bool:
@@ -327,17 +336,25 @@ def with_chosen_versions(
     view: Reader, spec: ServiceSpec, chosen: Mapping[tuple[Kind, str], ChosenVersion]
 ) -> ServiceSpec:
     """Return ``spec`` with references to the chosen versions, under the same targets, and with the
-    ids of objects that exist already."""
+    ids of objects that exist already. External secrets and configs get their current versions."""
 
     def change(reference: Reference) -> Any:
         kind, _, name, _ = reference_parts(reference)
-        if (choice := chosen.get((kind, name))) is not None:
-            name = choice.name
+        choice = chosen.get((kind, name))
+        return (
+            reference if choice is None else with_id(with_id_and_name(reference, "", choice.name))
+        )
+
+    def with_id(reference: Reference) -> Any:
+        kind, _, name, _ = reference_parts(reference)
         obj = view.by_name(kind, name)
         return with_id_and_name(reference, "" if obj is None else obj.id, name)
 
+    current: Service | None = view.by_name("service", spec.name)
+    spec = attrs.evolve(spec, task=with_references(spec.task, change))
+    spec = with_current_versions(view, spec, current.spec if current else None)
     spec = with_networks(spec, partial(id_or_name, view))
-    return attrs.evolve(spec, task=with_references(spec.task, change))
+    return attrs.evolve(spec, task=with_references(spec.task, with_id))
 
 
 def id_or_name(view: Reader, network: str) -> str:

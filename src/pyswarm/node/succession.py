@@ -16,7 +16,10 @@ from pyswarm.store import Store
 RETRY_S = 10.0
 """The pause after a failed handover. Each attempt delays requests for an election timeout."""
 
-_NEEDS_ADMISSION = (requests.CreateService, requests.UpdateService, requests.Together)
+_NEEDS_ADMISSION = (
+    *(requests.CreateService, requests.UpdateService, requests.Together),
+    *(requests.CreateObject, requests.UpdateObject),
+)
 
 
 class Succession:

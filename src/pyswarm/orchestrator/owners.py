@@ -3,6 +3,9 @@
 Services and application objects are removed at once. A secret, config or network stays for as long
 as a service or task uses it, and its removal is retried whenever a service or task changes.
 
+A finalizer may need anything that its object's parent has provided. Owned objects that have a
+finalizer therefore go first, at any depth, and the parent's other possessions wait for them.
+
 If an object has to stay, its ``owner`` field is set to the name of its former owner, ``Kind/name``.
 A new object with that name becomes its owner. Without this rule, the new owner's controller would
 find and rely on an object that is about to be removed.
@@ -32,12 +35,31 @@ def owner_exists(view: Reader, owner: str) -> bool:
 def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool = False) -> None:
     """Delete an object. If its kind has a finalizer, only mark it for deletion, unless ``force`` is
     set."""
-    extension: Extension | None = tx.by_name("extension", resource.spec.kind)
-    if force or extension is None or not extension.has_finalizer:
+    if force or not _has_finalizer(tx, resource):
         tx.delete("resource", resource.id, reason)
     elif not resource.pending_delete:
-        marked = replace(resource, pending_delete=True, generation=resource.generation + 1)
+        generation = resource.generation + 1
+        marked = replace(
+            resource, pending_delete=True, generation=generation, unsettled_since=tx.now
+        )
         tx.update(marked, reason)
+
+
+def _has_finalizer(view: Reader, resource: Resource) -> bool:
+    extension: Extension | None = view.by_name("extension", resource.spec.kind)
+    return extension is not None and extension.has_finalizer
+
+
+def _needs_finalizer(view: Reader, resources: list[Resource]) -> bool:
+    """Return whether the removal of these objects, or of any that they own, involves a
+    finalizer."""
+    unvisited = [*resources]
+    while unvisited:
+        resource = unvisited.pop()
+        if resource.pending_delete or _has_finalizer(view, resource):
+            return True
+        unvisited += view.select("resource", "owner", resource.id)
+    return False
 
 
 class OwnedObjects:
@@ -56,8 +78,12 @@ class OwnedObjects:
         for kind in OWNABLE_KINDS:
             for obj in view.all(kind):
                 if obj.owner and not owner_exists(view, obj.owner):
-                    name = self._ownerless[kind, obj.id] = obj.owner if "/" in obj.owner else ""
-                    self._is_due |= _is_removable(view, kind, obj) or bool(_new_owner(view, name))
+                    self._ownerless[kind, obj.id] = obj.owner if "/" in obj.owner else ""
+        finalizing = self._finalizing_owners(view)
+        for (kind, id), name in self._ownerless.items():
+            obj = view.get(kind, id)
+            is_early = (name or obj.owner) in finalizing
+            self._is_due |= _is_removable(view, kind, obj, is_early) or bool(_new_owner(view, name))
         return self
 
     def wake_at(self) -> float | None:
@@ -77,20 +103,41 @@ class OwnedObjects:
 
     def _record_ownerless(self, tx: Transaction, owner: Resource | Lock) -> None:
         name = owner.spec.name if isinstance(owner, Resource) else ""
+        # If the owner goes because its parent has, and leaves finalizers to run, its possessions
+        # join the parent's, so that all of them wait.
+        parent = ""
+        is_cascade = isinstance(owner, Resource) and ("resource", owner.id) in self._ownerless
+        if is_cascade and _needs_finalizer(tx, tx.select("resource", "owner", owner.id)):
+            assert isinstance(owner, Resource)
+            parent, name = owner.owner, self._ownerless["resource", owner.id]
         for kind in OWNABLE_KINDS:
             for obj in tx.select(kind, "owner", owner.id):
-                self._ownerless[kind, obj.id] = name
+                self._ownerless[kind, obj.id] = self._ownerless.get((kind, obj.id)) or name
+                if parent and not name:  # a lock has no name under which they could be recorded
+                    tx.change(obj, because("owner-removed", owner.id), owner=parent)
+
+    def _finalizing_owners(self, view: Reader) -> set[str]:
+        """Return the former owners, by name or else by id, that have left finalizers to run."""
+        return {
+            name or resource.owner
+            for (kind, id), name in self._ownerless.items()
+            if kind == "resource" and (resource := view.get(kind, id)) is not None
+            if _needs_finalizer(view, [resource])
+        }
 
     def _collect(self, tx: Transaction) -> bool:
         """Make one pass over the ownerless objects. Return whether another pass may remove more."""
-        mark = tx.mark()
+        mark, finalizing = tx.mark(), self._finalizing_owners(tx)
         for (kind, id), name in list(self._ownerless.items()):
             obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
             if obj is None:
                 del self._ownerless[kind, id]
+                if kind in ("secret", "config"):  # a rotation may have replaced it
+                    for version in tx.select(kind, "owner", name):
+                        self._ownerless[kind, version.id] = name
             elif new_owner is not None and new_owner.version < tx.version:
                 continue  # the new owner's controller may already have seen the object
-            elif _is_removable(tx, kind, obj):
+            elif _is_removable(tx, kind, obj, (name or obj.owner) in finalizing):
                 if tx.room <= 0:
                     self._is_due = True
                     return False
@@ -132,11 +179,13 @@ def _new_owner(view: Reader, name: str) -> Resource | None:
     return owner
 
 
-def _is_removable(view: Reader, kind: str, obj: Any) -> bool:
-    if kind == "service":
-        return True
+def _is_removable(view: Reader, kind: str, obj: Any, is_early: bool) -> bool:
+    """Return whether an ownerless object can be removed. ``is_early`` means that other possessions
+    of its owner still have finalizers to run."""
     if kind == "resource":
-        return not obj.pending_delete
+        return not obj.pending_delete and (not is_early or _needs_finalizer(view, [obj]))
+    if is_early or kind == "service":
+        return not is_early
     if view.services_using(kind, obj.id):
         return False
     return kind != "network" or not (

@@ -37,6 +37,7 @@ from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrd
 from pyswarm.orchestrator.backlog import service_order
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.rollbacks import rollback_record
 from pyswarm.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
 from pyswarm.orchestrator.task import (
     Outdated,
@@ -605,6 +606,7 @@ def _roll_back(
         previous_spec=None,
         previous_spec_version=0,
         update_status=status,
+        rolled_back=rollback_record(service, status.message, tx.now),
     )
     tx.update(rolled_back, because("update-rolled-back", task_id))
     return ""

@@ -75,6 +75,7 @@ if TYPE_CHECKING:
         authority as authority,
         controllers as controllers,
         events as events,
+        holds as holds,
         jobs as jobs,
         locks as locks,
         resolution as resolution,
@@ -179,7 +180,7 @@ else:
             "pyswarm.runtime.tls": "TlsNetwork",
             "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
             "pyswarm.sdk": """
-                authority controllers events jobs locks resolution scaling singletons swarm
+                authority controllers events holds jobs locks resolution scaling singletons swarm
             """,
             "pyswarm.sdk.addresses": "address",
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",

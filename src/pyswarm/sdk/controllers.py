@@ -8,6 +8,11 @@ instance runs these trio tasks, none of which polls:
 - ``_Recorder.run`` stores the outcomes of the calls, many in one request.
 
 An object is not taken from the queue again until the outcome of its call has been stored.
+
+During a rollout, each instance queues for the lock with a rank, and the active one yields to a
+higher rank. An instance without ``finalize`` is *outdated* if a newer release has registered a
+finalizer, and then leaves removed objects alone even while no such instance runs. If it is not
+clear which release is newer, it does so for ``FINALIZER_GRACE_S``.
 """
 
 from __future__ import annotations
@@ -46,7 +51,7 @@ from pyswarm.sdk.controller_watches import (
     Watches as Watches,
     parse_watches as parse_watches,
 )
-from pyswarm.sdk.locks import Lease
+from pyswarm.sdk.locks import Lease, unfenced_locks
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm.sdk.objects import ObjectHandle, Objects, S
 from pyswarm.sdk.singletons import Singleton
@@ -66,6 +71,10 @@ SLOW_S = 30.0
 
 FINALIZER_WAIT_S = 2.0
 """How long entering the block waits for a leader to register the finalizer."""
+
+FINALIZER_GRACE_S = 60.0
+"""How long a controller without ``finalize`` is active before it concludes that the replicas with
+one have not merely restarted, so that further removals need no finalizer."""
 
 
 @exported_by("pyswarm")
@@ -120,7 +129,12 @@ class ControllerOptions(Generic[S]):
     @property
     def lock(self) -> str:
         """The name of the lock that the active instance holds."""
-        return f"controller/{self.objects.kind}"
+        return core.controller_lock(self.objects.kind)
+
+    @property
+    def version(self) -> int:
+        """The version of the class."""
+        return self.objects._codec.kind.version
 
     def __attrs_post_init__(self) -> None:
         if not callable(self.reconcile):
@@ -234,6 +248,12 @@ async def _retry_while_unavailable(
         await trio.sleep(RETRY_S)
 
 
+async def _set_finalizer(requests: ObjectRequests, options: ControllerOptions[Any]) -> None:
+    """Tell the swarm whether this controller has a finalizer."""
+    version = (options.version,) if requests._backend.peer_format >= core.RELEASES_FORMAT else ()
+    await requests._set_finalizer(options.objects.kind, options.finalize is not None, *version)
+
+
 class _ActiveController(Generic[S]):
     """The state of a controller that holds its lock. It is discarded when the lock is lost."""
 
@@ -241,6 +261,7 @@ class _ActiveController(Generic[S]):
         self._options = control
         self._lease = lease
         self._owner = owner
+        self._awaits_finalizer = owner._is_outdated or owner._has_met_finalizer
         self._backend = lease.cluster._backend
         self._requests = ObjectRequests(self._backend)
         self._mirror = core.ObjectMirror()
@@ -258,15 +279,37 @@ class _ActiveController(Generic[S]):
 
     async def run(self) -> None:
         kind = self._options.objects.kind
-        await self._requests._set_finalizer(kind, self._options.finalize is not None)
+        if not self._awaits_finalizer:
+            await _set_finalizer(self._requests, self._options)
         with plain_errors():
             async with trio.open_nursery() as nursery:
+                if self._awaits_finalizer:
+                    nursery.start_soon(self._drop_finalizer_later)
                 for watch in self._options.watches:
                     await nursery.start(watch.follow, partial(self._trigger, f"watch {watch.kind}"))
                 nursery.start_soon(self._dispatch, nursery)
                 nursery.start_soon(self._recorder.run)
                 await self._follow(kind)
                 nursery.cancel_scope.cancel()
+
+    async def _drop_finalizer_later(self) -> None:
+        await trio.sleep(FINALIZER_GRACE_S)
+        await _retry_while_unavailable(_set_finalizer, self._requests, self._options)
+        self._awaits_finalizer = self._owner._is_outdated
+        for id, resource in self._mirror.objects.items():
+            if resource.pending_delete:
+                self.queue.changed(id, trio.current_time())
+        self._has_work.set()
+
+    async def _check_may_remove(self) -> None:
+        """Raise ``FailedPrecondition`` if removed objects need another controller's finalizer."""
+        if self._awaits_finalizer:
+            version = await self._requests._finalizer_version(self._options.objects.kind)
+            if not 0 < version < self._options.version:
+                raise FailedPrecondition(
+                    "the removal waits for a release of the controller that has a finalizer",
+                    hint="run that release, or remove the object with force=True",
+                )
 
     # -- filling the queue
 
@@ -368,6 +411,11 @@ class _ActiveController(Generic[S]):
     async def _attempt(self, call: _Call) -> _Outcome | None:
         """Reconcile or finalize an object; return None once it is removed."""
         resource, options = call.resource, self._options
+        options.objects._codec.check_version(
+            resource.spec.class_version, core.object_name(resource)
+        )
+        if resource.pending_delete:
+            await self._check_may_remove()
         function = options.finalize if resource.pending_delete else options.reconcile
         result = None if function is None else await self._invoke(call, function)
         if call.is_obsolete:
@@ -433,6 +481,13 @@ class Controller(Singleton):
         self._active: _ActiveController[Any] | None = None
         self._durations = Durations(LONG)
         self._errors = 0
+        self._rank = core.controller_rank(control.version, control.finalize is not None)
+        self._is_outdated = self._has_met_finalizer = False  # only without `finalize`
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this process currently holds the lock and reconciles the objects."""
+        return self._active is not None and super().is_active
 
     @property
     def metrics(self) -> ControllerMetrics:
@@ -459,28 +514,59 @@ class Controller(Singleton):
         )
 
     async def _run_active(self, lease: Lease) -> None:
+        """Run the controller until a newer one waits for the lock."""
+        locks = unfenced_locks(self._cluster)
+        knows_ranks = self._backend.peer_format >= core.RELEASES_FORMAT
+
+        async def yield_when_outranked() -> None:
+            await _retry_while_unavailable(locks._wait_outranked, self.name, self._rank)
+            self._has_met_finalizer = self._options.finalize is None
+            self._log("controller.outranked", "info")
+            scope.cancel()
+
+        if any(lock.rank > self._rank for lock in await locks.list(self.name)):
+            self._has_met_finalizer = self._options.finalize is None
+            return
         self._active = _ActiveController(self._options, lease, self)
         try:
-            await self._active.run()
+            with trio.CancelScope() as scope:
+                async with run_alongside(
+                    yield_when_outranked if knows_ranks else trio.sleep_forever
+                ):
+                    await self._active.run()
+                    await trio.sleep_forever()  # the node has stopped
         finally:
             self._active = None
 
+    async def _register(self) -> None:
+        """Register this controller's finalizer, or find out whether it is outdated without one."""
+        requests, options = ObjectRequests(self._backend), self._options
+        if options.finalize is not None:
+            await _set_finalizer(requests, options)
+        elif self._backend.peer_format >= core.RELEASES_FORMAT:
+            # A finalizer that is registered after this block has begun is from a newer release too.
+            version = await requests._finalizer_version(options.objects.kind)
+            self._is_outdated = version == 0 or version > options.version
+            if version:
+                queue = await unfenced_locks(self._cluster).list(self.name)
+                self._has_met_finalizer = any(lock.rank > self._rank for lock in queue)
+
     async def _register_and_serve(self, registered: trio.Event) -> None:
-        if self._options.finalize is not None:
-            requests, kind = ObjectRequests(self._backend), self._options.objects.kind
-            self._backend.unregistered_finalizers.add(kind)
-            try:
-                while not self._backend.has_stopped:
-                    try:
-                        await requests._set_finalizer(kind, True)
-                    except (Unavailable, DeadlineExceeded):
-                        await trio.sleep(RETRY_S)
-                        continue
-                    except FailedPrecondition:  # a worker stands by until it is promoted
-                        pass
-                    break
-            finally:
-                self._backend.unregistered_finalizers.discard(kind)
+        kind = self._options.objects.kind
+        pending = self._backend.unregistered_finalizers if self._options.finalize else set()
+        pending.add(kind)
+        try:
+            while not self._backend.has_stopped:
+                try:
+                    await self._register()
+                except (Unavailable, DeadlineExceeded):
+                    await trio.sleep(RETRY_S)
+                    continue
+                except FailedPrecondition:  # a worker stands by until it is promoted
+                    pass
+                break
+        finally:
+            pending.discard(kind)
         registered.set()
         await self._serve()
 

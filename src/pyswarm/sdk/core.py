@@ -96,14 +96,23 @@ if TYPE_CHECKING:
         Update as Update,
     )
     from pyswarm.node.objects import (
+        RELEASES_FORMAT as RELEASES_FORMAT,
         RESERVED_PREFIX as RESERVED_PREFIX,
         check_kind as check_kind,
+        controller_lock as controller_lock,
+        controller_rank as controller_rank,
         find_object as find_object,
         object_name as object_name,
+        object_problem as object_problem,
         objects_of as objects_of,
     )
     from pyswarm.node.plugins import without_plugin as without_plugin
     from pyswarm.node.rebalancing import plan_moves as plan_moves
+    from pyswarm.node.rotations import (
+        ROTATIONS_FORMAT as ROTATIONS_FORMAT,
+        rotated_versions as rotated_versions,
+        with_current_versions as with_current_versions,
+    )
     from pyswarm.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
     from pyswarm.node.stack_undo import (
         remaining_network_removals as remaining_network_removals,
@@ -116,6 +125,7 @@ if TYPE_CHECKING:
         deployed_stacks as deployed_stacks,
         next_name as next_name,
         versions as versions,
+        with_autoscaled_replicas as with_autoscaled_replicas,
         with_force_count as with_force_count,
     )
     from pyswarm.node.waiting import lasting_obstacles as lasting_obstacles
@@ -233,14 +243,18 @@ else:
             """,
             "pyswarm.node.lookup": "find has_label list_objects task_named",
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
-            "pyswarm.node.objects": "RESERVED_PREFIX check_kind find_object object_name objects_of",
+            "pyswarm.node.objects": """
+                RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
+                find_object object_name object_problem objects_of
+            """,
             "pyswarm.node.plugins": "without_plugin",
             "pyswarm.node.rebalancing": "plan_moves",
+            "pyswarm.node.rotations": "ROTATIONS_FORMAT rotated_versions with_current_versions",
             "pyswarm.node.stack_diff": "StackDiff changes_of",
             "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",
             "pyswarm.node.stacks": """
                 DeployedStack Payload deployed_stack deployed_stacks next_name versions
-                with_force_count
+                with_autoscaled_replicas with_force_count
             """,
             "pyswarm.node.waiting": "lasting_obstacles",
             "pyswarm.node.whatif": "Hypothesis Prediction WhatIf",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Literal, cast, get_args
 
 import attrs
@@ -32,6 +33,7 @@ from pyswarm.model.requests import Step, Together
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
 from pyswarm.node.lookup import find
+from pyswarm.node.rotations import current_version
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.node.stack_undo import inverse_steps
 from pyswarm.node.stacks import (
@@ -44,6 +46,7 @@ from pyswarm.node.stacks import (
     next_name,
     unapplied_network_changes,
     versions,
+    with_autoscaled_replicas,
     with_chosen_versions,
     with_force_count,
 )
@@ -188,6 +191,12 @@ async def draft_deployment(
         stack = await member.read(partial(_keep_docker_deployed_services, stack, chosen))
     warnings = [*stack.warnings, *_start_order_warnings(member, stack)]
     warnings += [
+        f"{kind} {name} keeps its rotated version {version.name}, because the files have content "
+        "that was replaced; rotate it again to return to that content"
+        for (kind, name), version in chosen.items()
+        if version.is_rotated
+    ]
+    warnings += [
         text for network in stack.networks.values() for text in member.ignored_settings(network)
     ]
 
@@ -226,10 +235,19 @@ async def draft_deployment(
     def decide(view: Reader) -> StackDraft:
         for name, setting in unapplied_network_changes(view, stack):
             warnings.append(_unchanged_network_warning(stack, name, setting))
-        steps = deployment_steps(view, stack, services, chosen, prune=prune)
+        wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
+        steps = deployment_steps(view, stack, wanted, chosen, prune=prune)
         return StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
 
     return await member.read(decide)
+
+
+def _keep_replicas(view: Reader, stack: Stack, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with the replicas that an autoscaler chose, unless the files name any."""
+    current = view.by_name("service", spec.name)
+    if current is None or spec.name not in stack.default_replicas:
+        return spec
+    return with_autoscaled_replicas(spec, current)
 
 
 def _keep_docker_deployed_services(
@@ -250,7 +268,7 @@ def _keep_docker_deployed_services(
             continue
         wanted = _keep_registry_auth(with_chosen_versions(view, spec, chosen), current.spec)
         wanted = with_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
-        if is_equivalent_spec(wanted, current.spec):
+        if is_equivalent_spec(_keep_replicas(view, stack, wanted), current.spec):
             services[name] = spec
             warnings.append(
                 f"{name} stays as docker stack deploy created it, without the keys that it drops "
@@ -317,12 +335,18 @@ async def _choose_version(
     taken: list[str],
     is_preview: bool,
 ) -> ChosenVersion:
-    """Return the latest version with the same payload, or a new version."""
+    """Return the latest version with the same payload, the version to which that payload was
+    rotated, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
     existing = await member.read(lambda view: versions(view, kind, spec.name, taken))
+    rotated, same = await _rotated_from(member, existing, payload), None
     for version in existing:
         if await _is_same(member, version, spec, payload):
-            return ChosenVersion(version.spec.name)
+            same = version
+            break
+    candidates = [version for version in existing if version is same or version in rotated]
+    if found := await member.read(lambda view: current_version(view, kind, candidates)):
+        return ChosenVersion(found.spec.name, is_rotated=found is not same)
     if (
         is_preview
         and kind == "secret"
@@ -333,6 +357,18 @@ async def _choose_version(
     name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
     sealed = None if payload is None else await member.seal(payload)
     return ChosenVersion(name, is_new=True, sealed=sealed)
+
+
+async def _rotated_from(
+    member: StoreBackend, existing: Sequence[Payload], payload: bytes | None
+) -> list[Payload]:
+    """Return the versions by which rotations have replaced ``payload``, since a deployment last
+    changed it."""
+    rotated = list(takewhile(lambda version: version.predecessors, existing))
+    if not rotated or payload is None:
+        return []
+    digest = (await member.seal(payload)).digest
+    return [one for one in rotated if one.predecessors and digest in one.predecessors.digests]
 
 
 async def _is_same(

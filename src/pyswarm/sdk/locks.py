@@ -34,7 +34,7 @@ from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, RequestScope
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
-from pyswarm.sdk.object_requests import check_not_worker
+from pyswarm.sdk.object_requests import check_not_worker, has_format
 from pyswarm.sdk.operations import ApiObject, in_caller, reads, writes
 
 if TYPE_CHECKING:
@@ -98,10 +98,13 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _acquire(
-        self, id: str, name: str, ttl: float, pid: int, wait: bool, limit: int = 1
+        self, id: str, name: str, ttl: float, pid: int, wait: bool, limit: int = 1, rank: int = 0
     ) -> Lock | None:
         check_not_worker(self._member, "locks")
-        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait, limit)
+        if rank:
+            await self._member.barrier()  # a node that has just started may not know the format yet
+            rank = rank if has_format(self._member, core.RELEASES_FORMAT) else 0
+        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait, limit, rank)
         lock: Lock | None = await self._member.request(body)
         return lock
 
@@ -128,6 +131,16 @@ class Locks(ApiObject, target="locks"):
             return lock.token or None
 
         return await self._member.wait_until(read_token)
+
+    @reads
+    async def _wait_outranked(self, name: str, rank: int) -> None:
+        """Wait until the lock's queue has an entry of a higher rank."""
+        await self._member.barrier()
+        await self._member.wait_until(
+            lambda store: (
+                any(lock.rank > rank for lock in store.select("lock", "queue", name)) or None
+            )
+        )
 
     def __repr__(self) -> str:
         return "<Locks>"
@@ -296,12 +309,13 @@ async def hold_lock(
     timeout: float | None,
     *,
     limit: int = 1,
+    rank: int = 0,
     reports_errors: bool = False,
 ) -> AsyncIterator[Lease]:
     """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
     of the release names the exception that ended the block."""
     locks = unfenced_locks(cluster)
-    lease = await _acquire(cluster, locks, name, ttl, limit, timeout)
+    lease = await _acquire(cluster, locks, name, ttl, limit, rank, timeout)
     async with hold_lease(locks, lease, reports_errors=reports_errors):
         yield lease
 
@@ -353,7 +367,13 @@ async def hold_lease(
 
 
 async def _acquire(
-    cluster: Cluster, locks: Locks, name: str, ttl: float, limit: int, timeout: float | None
+    cluster: Cluster,
+    locks: Locks,
+    name: str,
+    ttl: float,
+    limit: int,
+    rank: int,
+    timeout: float | None,
 ) -> Lease:
     """Wait for a lock. If the caller loses its place in the queue, as in a network partition, it
     joins the queue again."""
@@ -371,7 +391,7 @@ async def _acquire(
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
             lease = Lease(cluster, name, ttl, limit)
             try:
-                if await _join_queue(locks, lease, wait=wait):
+                if await _join_queue(locks, lease, rank, wait=wait):
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
@@ -396,10 +416,12 @@ async def _acquire(
     return await with_timeout(acquire_with_retries, time_limit, timeout_error)
 
 
-async def _join_queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
+async def _join_queue(locks: Locks, lease: Lease, rank: int, *, wait: bool) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
-    limit = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons lack this keyword
-    lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **limit)
+    options = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons lack these
+    if rank and locks._backend.peer_format >= core.RELEASES_FORMAT:
+        options["rank"] = rank
+    lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **options)
     if lock is None:
         return False
     lease._token = lock.token

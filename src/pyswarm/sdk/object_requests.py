@@ -6,9 +6,9 @@ there, and calls the methods here with plain data.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -33,9 +33,12 @@ from pyswarm.model.requests import (
     UpdateObject,
 )
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import Backend, StoreBackend, forwards
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend, forwards, supports
 from pyswarm.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm.sdk.streams import Stream
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
 
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
 
@@ -49,6 +52,13 @@ def check_not_worker(member: StoreBackend, feature: str) -> None:
             hint="promote this node, or use them only where cluster.is_manager is true; with "
             "Cluster.form, list every replica in peers and let managers be their number",
         )
+
+
+def has_format(member: StoreBackend, format: int) -> bool:
+    """Return whether all managers know the fields of ``format``, as far as this node knows."""
+    if not supports(member, "own_store") or not member.is_manager:
+        return False
+    return member.store.has_swarm and member.store.swarm.format >= format
 
 
 class ObjectRequests(ApiObject, target="objects"):
@@ -88,15 +98,15 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @writes
     async def _create(
-        self, kind: str, name: str, payload: bytes, labels: Mapping[str, str]
+        self, kind: str, name: str, payload: bytes, labels: Mapping[str, str], version: int = 0
     ) -> Resource:
-        return await self._write(CreateObject(kind, name, payload, labels))
+        return await self._write(CreateObject(kind, name, payload, labels, version))
 
     @writes
     async def _update(
-        self, id: str, generation: int, payload: bytes, labels: Mapping[str, str]
+        self, id: str, generation: int, payload: bytes, labels: Mapping[str, str], version: int = 0
     ) -> Resource:
-        return await self._write(UpdateObject(id, generation, payload, labels))
+        return await self._write(UpdateObject(id, generation, payload, labels, version))
 
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
         check_not_worker(self._member, "objects")
@@ -112,8 +122,35 @@ class ObjectRequests(ApiObject, target="objects"):
         await self._member.request(RemoveObject(id, force=force))
 
     @writes
-    async def _set_finalizer(self, kind: str, enabled: bool) -> None:
-        await self._member.request(SetFinalizer(kind, enabled))
+    async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
+        version = version if has_format(self._member, core.RELEASES_FORMAT) else 1
+        await self._member.request(SetFinalizer(kind, enabled, version))
+
+    @reads
+    async def _finalizer_version(self, kind: str) -> int:
+        """Return the version of the class whose controller has registered a finalizer, or 0."""
+        check_not_worker(self._member, "objects")
+        extension = await self._member.read(lambda store: store.by_name("extension", kind))
+        return extension.finalizer_version if extension and extension.has_finalizer else 0
+
+    @reads
+    async def _is_permanent(self, id: str) -> bool:
+        """Return whether an object exists, and is neither held nor about to be removed."""
+
+        def read(store: Store) -> bool:
+            resource: Resource | None = store.get("resource", id)
+            if resource is None or resource.pending_delete:
+                return False
+            return not resource.owner or store.get("resource", resource.owner) is not None
+
+        return await self._member.read(read)
+
+    @reads
+    async def _problems(self, stale: bool = False) -> list[str]:
+        member = self._member
+        return await member.read(
+            lambda store: stuck_objects(store.all("resource"), member.now()), stale=stale
+        )
 
     @writes
     async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
@@ -134,6 +171,18 @@ class ObjectRequests(ApiObject, target="objects"):
             raise InvalidArgument(f"only nodes and services can be watched, not {shown(kind)}")
         cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
         return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
+
+
+def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
+    """Describe the objects that make the swarm unhealthy."""
+    return [problem for resource in resources if (problem := core.object_problem(resource, now))]
+
+
+async def object_problems(backend: Backend, *, stale: bool = False) -> list[str]:
+    """Ask a manager for :func:`stuck_objects`."""
+    if not supports(backend, "objects") or backend.peer_format < core.RELEASES_FORMAT:
+        return []
+    return await ObjectRequests(backend)._problems(stale)
 
 
 async def register_finalizers(backend: Backend) -> None:

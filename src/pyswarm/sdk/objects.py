@@ -8,20 +8,33 @@ not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Generic, Literal, TypeVar
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Generic, Literal, TypeVar
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, shown
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    OutOfSequence,
+    UndecodableObject,
+    shown,
+)
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.model import Resource
-from pyswarm.model.object_codec import ObjectCodec, decode_status, plain_json
+from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
+from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
+from pyswarm.sdk.holds import Claim, Holds
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 from pyswarm.sdk.operations import ApiObject, in_caller, local, local_stream
 from pyswarm.sdk.streams import Stream
@@ -59,8 +72,13 @@ class ObjectHandle(ApiObject, Generic[S]):
     @property
     def spec(self) -> S:
         """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
-        does not fit the class."""
-        return self._codec.decode(self._resource.spec.payload, self.name)
+        does not fit the class, or has a later version."""
+        return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
+
+    @property
+    def class_version(self) -> int:
+        """The version of the class in whose form the spec is stored; see :func:`kind`."""
+        return self._resource.spec.class_version
 
     @property
     def labels(self) -> Mapping[str, str]:
@@ -140,6 +158,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             "kind": self.kind,
             "name": self.name,
             "spec": plain_json(self._resource.spec.payload),
+            "class_version": self.class_version,
             "labels": dict(self.labels),
             "status": plain_json(self._resource.status),
             "error": self.error,
@@ -167,17 +186,23 @@ class ObjectHandle(ApiObject, Generic[S]):
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
-        object. A new status is no conflict.
+        object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
+        version than the class, or if it is not clear which list item keeps such a field.
         """
         change = self._change(spec, labels)
         self._resource = await ObjectRequests(self._backend)._update(*change)
 
-    def _change(
-        self, spec: S | None, labels: Mapping[str, str] | None
-    ) -> tuple[str, int, bytes, Mapping[str, str]]:
-        stored = self._resource.spec.payload
-        payload = stored if spec is None else self._codec.encode(spec, stored)
-        return self.id, self.generation, payload, self.labels if labels is None else labels
+    def _change(self, spec: S | None, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
+        """Return the arguments of the request for an update."""
+        stored = form = StoredForm(self._resource.spec.payload, self.class_version)
+        if spec is not None:
+            form = self._codec.write(spec, stored, self.name)
+        elif labels is not None and stored.version < self._codec.written_version:
+            with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
+                form = self._codec.write(self.spec, stored, self.name)
+        labels = self.labels if labels is None else labels
+        version = _version_argument(self._backend, form.version, stored.version)
+        return self.id, self.generation, form.payload, labels, *version
 
     @local
     async def remove(self, *, force: bool = False) -> None:
@@ -212,15 +237,43 @@ class ObjectChange(ObjectHandle[S]):
 
 
 @exported_by("pyswarm")
+class HeldObject(ObjectHandle[S]):
+    """An object that exists for as long as the block of :meth:`Objects.hold`."""
+
+    _claim: Claim
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this block still holds the object. Once false, it stays false."""
+        return self._claim.is_held
+
+    @in_caller
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has."""
+        await self._claim.ended.wait(timeout)
+        return not self.is_held
+
+    def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
+        self._claim.ended.wait_blocking(timeout)
+        return not self.is_held
+
+    def _lost_error(self) -> LeaseLost:
+        return self._claim.lost_error()
+
+
+@exported_by("pyswarm")
 class Objects(ApiObject, Generic[S]):
     """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
     is set. Names ignore case."""
+
+    _holds: Holds  # set by `Cluster.objects`
 
     def __init__(self, member: Backend, cls: type[S], kind: str | None = None) -> None:
         self._backend = member
         self._codec = ObjectCodec(cls)
         self._requests = ObjectRequests(member)
-        self.kind: str = cls.__name__ if kind is None else kind
+        self.kind: str = self._codec.kind.name if kind is None else kind
         core.check_kind(self.kind)
 
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
@@ -231,11 +284,49 @@ class Objects(ApiObject, Generic[S]):
         self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
-        payload = self._codec.encode(spec)
-        resource = await self._requests._create(
-            self.kind, checked_name(name), payload, labels or {}
-        )
-        return self._wrap(resource)
+        return self._wrap(await self._requests._create(*self._creation(name, spec, labels)))
+
+    def _creation(self, name: str, spec: S, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
+        """Return the arguments of the request that creates an object."""
+        name, payload = checked_name(name), self._codec.encode(spec)
+        version = _version_argument(self._backend, self._codec.written_version)
+        return self.kind, name, payload, dict(labels or {}), *version
+
+    def hold(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str = 10.0,
+        timeout: float | None = None,
+    ) -> Startable[HeldObject[S]]:
+        """Create an object that exists only during the block, for presence and service discovery.
+
+        If this process dies, the swarm removes the object after ``ttl`` seconds, with everything
+        that it owns. If its lease cannot be renewed or someone removes the object, the block is
+        cancelled and raises ``LeaseLost``. Blocking code cannot be cancelled, and polls
+        ``is_held``.
+
+        While another block holds the name, callers wait in order of arrival. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once. It raises
+        ``AlreadyExists`` if the name belongs to an object that is not held.
+        """
+        if self._backend.peer_format < core.RELEASES_FORMAT:
+            raise FailedPrecondition("this daemon cannot hold objects", hint="upgrade the daemon")
+        seconds = parse_duration(ttl)
+        core.check_lock(self.kind, seconds)
+        block = self._hold(self._creation(name, spec, labels), seconds, timeout)
+        return Startable("HeldObject", block, self._backend.loop, if_closed=HeldObject._lost_error)
+
+    @asynccontextmanager
+    async def _hold(
+        self, creation: tuple[Any, ...], ttl: float, timeout: float | None
+    ) -> AsyncIterator[HeldObject[S]]:
+        async with self._holds.hold(creation, ttl, timeout) as claim:
+            handle = HeldObject(claim.backend, self._codec, claim.resource)
+            handle._claim = claim
+            yield handle
 
     @local
     async def apply(
@@ -250,10 +341,7 @@ class Objects(ApiObject, Generic[S]):
                 return await self.create(name, spec, labels=labels)
             handle = self._wrap(resource)
             change = handle._change(spec, labels)
-            if resource.pending_delete or change[2:] != (
-                resource.spec.payload,
-                resource.spec.labels,
-            ):
+            if resource.pending_delete or change != handle._change(None, None):
                 try:
                     return self._wrap(await self._requests._update(*change))
                 # NotFound from ``create`` is not caught: it means that the owner is gone.
@@ -306,6 +394,18 @@ class Objects(ApiObject, Generic[S]):
 APPLY_ATTEMPTS = 1000
 """The limit is high because many writers may apply the same object at once, and only one of them
 succeeds in each round."""
+
+
+def _version_argument(backend: Backend, version: int, stored_version: int = 1) -> tuple[int, ...]:
+    """Return the last argument of a write. It is left out for version 1, which earlier releases of
+    pyswarm can store."""
+    if version == stored_version == 1:
+        return ()
+    if backend.peer_format < core.RELEASES_FORMAT:
+        raise FailedPrecondition(
+            f"this daemon cannot store version {version} of a class", hint="upgrade the daemon"
+        )
+    return (version,)
 
 
 def checked_name(name: str) -> str:

@@ -8,6 +8,8 @@ until it is replaced. The old version is removed once no service uses it.
 A rotation that fails after it has updated a service leaves the new version in place, and the
 updates of some services may stay paused. The next rotation therefore updates the services that use
 the old version or any later version.
+
+:mod:`pyswarm.node.rotations` keeps later deployments from undoing a rotation.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ from pyswarm.model.requests import (
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
 from pyswarm.sdk.handles import retry_on_conflict
+from pyswarm.sdk.object_requests import has_format
 
 if TYPE_CHECKING:
     from pyswarm.store import Reader
@@ -55,8 +58,11 @@ def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.P
     """Return the versions to replace (the version called ``name``, followed by any later versions)
     and the name of their successor. Raises ``NotFound``.
     """
-    old = view.by_name(kind, name) or next(
-        iter(core.versions(view, kind, core.version_of(name)[0], ())), None
+    rotated = core.rotated_versions(view, kind, name)
+    old = (
+        view.by_name(kind, name)
+        or next((one for one in rotated[::-1] if view.services_using(kind, one.id)), None)
+        or next(iter(core.versions(view, kind, core.version_of(name)[0], ())), None)
     )
     if old is None:
         raise NotFound(f"{kind} {name} not found")
@@ -111,7 +117,8 @@ async def _run_rotation(
         )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
-    new: core.Payload = await member.request(create(spec, sealed))
+    replaces = ids if has_format(member, core.ROTATIONS_FORMAT) else ()
+    new: core.Payload = await member.request(create(spec, sealed, replaces=replaces))
     users = await member.read(lambda view: _services_using(view, kind, ids))
     # An unused later version may have been created by hand for future use, so it is kept.
     to_remove = [

@@ -22,8 +22,24 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core
-from pyswarm.sdk.operations import ApiObject, local
+from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.object_requests import has_format
+from pyswarm.sdk.operations import ApiObject, local, writes
 from pyswarm.sdk.services import ServiceHandle
+
+AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
+
+
+class ScalingRequests(ApiObject, target="scaling"):
+    """The requests of an autoscaler, in the node or in a daemon."""
+
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
+    @writes
+    async def _mark_autoscaled(self, service_id: str) -> None:
+        if has_format(self._member, AUTOSCALING_FORMAT):
+            await self._member.request(core.UpdateService(service_id, 0, autoscale=True))
 
 
 @exported_by("pyswarm")
@@ -71,8 +87,14 @@ class Autoscaler(ApiObject):
             fields = {"service": self.service.name, "error": self.last, "exc": error}
             log_event(self._backend.node_id, "autoscale.failed", "warning", fields)
 
+    async def _mark_service(self) -> None:
+        """Record in the swarm that deployments should leave the number of replicas alone."""
+        if not self.service.value.is_autoscaled and self._backend.peer_format >= AUTOSCALING_FORMAT:
+            await ScalingRequests(self._backend)._mark_autoscaled(self.service.id)
+
     async def _apply_rule(self) -> None:
         load = await self.measure()
+        await self._mark_service()
         answer = await call_user(self._rule, load)
         chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
         if chosen is None:
@@ -143,5 +165,6 @@ async def autoscale(
     raised to the caller."""
     scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
     await scaler.measure()
+    await scaler._mark_service()
     async with run_alongside(scaler.run):
         yield scaler

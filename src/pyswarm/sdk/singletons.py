@@ -44,6 +44,8 @@ STANDBY_S = 1.0
 class Singleton(ApiObject):
     """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
+    _rank = 0  # the rank of its lock
+
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
     ) -> None:
@@ -70,12 +72,13 @@ class Singleton(ApiObject):
         while True:
             self._lease, began = None, 0.0
             try:
-                block = hold_lock(self._cluster, self.name, self._ttl, None, reports_errors=True)
+                block = hold_lock(
+                    self._cluster, self.name, self._ttl, None, rank=self._rank, reports_errors=True
+                )
                 async with block as self._lease:
                     began, standby_reason = trio.current_time(), ""
                     self._log("singleton.started", "info", token=self._lease.token)
-                    await self._run(self._lease)
-                    await trio.sleep_forever()  # the work is done, and no other node repeats it
+                    await self._run(self._lease)  # a controller returns in order to yield the lock
             except Exception as error:
                 if self._lease is None:
                     standby_reason = await self._stand_by(error, standby_reason)
@@ -129,6 +132,7 @@ async def singleton(
 
     async def run(lease: Lease) -> None:
         await Callback(lease._ended, lease.ttl).run(function, lease)
+        await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)
     async with run_alongside(candidate._serve):

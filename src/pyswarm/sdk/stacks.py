@@ -55,6 +55,7 @@ from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_on_co
 from pyswarm.sdk.last_lines import outcomes_with_last_lines
 from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import ListFilters
+from pyswarm.sdk.scaling import AUTOSCALING_FORMAT
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
 
@@ -334,12 +335,14 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
         )
 
 
-async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
+async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:
     """Read the stack in the client's process, which has its files, variables and credentials."""
     read_options = {
         key: arguments.pop(key) for key in ("env", "dialect", "profiles") if key in arguments
     }
     stack = await read_stack(arguments["name"], arguments["files"], **read_options)
+    if stacks._backend.peer_format < AUTOSCALING_FORMAT:  # an older daemon refuses the field
+        stack = attrs.evolve(stack, default_replicas=())
     has_auth = arguments.pop("with_registry_auth", False)
     arguments["files"] = await with_credentials(stack) if has_auth else stack
 

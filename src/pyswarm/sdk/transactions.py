@@ -23,7 +23,7 @@ from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm.sdk.networks import NetworkHandle, network_spec
 from pyswarm.sdk.object_requests import check_not_worker, register_finalizers
-from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
+from pyswarm.sdk.objects import ObjectHandle, Objects, S
 from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
 from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
@@ -198,8 +198,7 @@ class ObjectWrites(ApiObject, Generic[S]):
 
     def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
         """Create an object."""
-        kind, payload = self._objects.kind, self._objects._codec.encode(spec)
-        self._tx._add("create", "object", kind, checked_name(name), payload, dict(labels or {}))
+        self._tx._add("create", "object", *self._objects._creation(name, spec, labels))
 
     def update(
         self,

@@ -196,6 +196,11 @@ def _owner(obj: Any) -> tuple[str, ...]:
     return (obj.owner,) if obj.owner else ()
 
 
+def _rotated(payload: Any) -> tuple[str, ...]:
+    """Return ``key`` for a ``key_v2`` that a rotation created."""
+    return (payload.spec.name.lower().rpartition("_v")[0],) if payload.predecessors else ()
+
+
 def eager_indexes(kind: str) -> dict[str, Index]:
     """Return the indexes that a table of ``kind`` maintains from the start."""
     if kind == "task":
@@ -214,6 +219,8 @@ LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("node", "hostname"): _hostname,
     ("resource", "kind"): lambda resource: (resource.spec.kind,),
     **{(kind, "owner"): _owner for kind in OWNABLE_KINDS},
+    ("secret", "rotated"): _rotated,
+    ("config", "rotated"): _rotated,
     ("lock", "queue"): lambda lock: (lock.name,),
 }
 """Indexes that are built on first use."""

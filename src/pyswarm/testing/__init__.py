@@ -22,12 +22,13 @@ if TYPE_CHECKING:
         check_storage,
         check_transport,
     )
+    from pyswarm.testing.releases import check_releases
     from pyswarm.testing.virtual.event_loop import VirtualEventLoop
 
 __all__ = [
     "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions", "VirtualEventLoop",
-    "check_external_ca", "check_ipam_driver", "check_secret_driver", "check_storage",
-    "check_transport",
+    "check_external_ca", "check_ipam_driver", "check_releases", "check_secret_driver",
+    "check_storage", "check_transport",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
@@ -40,6 +41,7 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
                 check_external_ca check_ipam_driver check_secret_driver check_storage
                 check_transport
             """,
+            "pyswarm.testing.releases": "check_releases",
             "pyswarm.testing.virtual.event_loop": "VirtualEventLoop",
         },
     )

@@ -65,15 +65,15 @@ def test_unknown_fields_are_kept_at_every_depth() -> None:
         "version": "16",
         "backups": True,
         "disk": {"size": 1, "class": "ssd"},
-        "spares": [{"size": 2, "class": "a"}, {"size": 3, "class": "b"}, {"size": 4, "class": "c"}],
+        "spares": [{"size": 2, "class": "a"}, {"size": 3}, {"size": 4, "class": "c"}],
         "options": {"dropped": 1, "kept": 2},
     }
-    new = Database("17", Disk(5), (Disk(4), Disk(6)), {"kept": 2})
+    new = Database("17", Disk(5), (Disk(4), Disk(6), Disk(2)), {"kept": 2})
     assert json.loads(CODEC.encode(new, json.dumps(stored).encode())) == {
         "version": "17",
         "backups": True,
         "disk": {"size": 5, "class": "ssd"},
-        "spares": [{"size": 4, "class": "c"}, {"size": 6, "class": "b"}],
+        "spares": [{"size": 4, "class": "c"}, {"size": 6}, {"size": 2, "class": "a"}],
         "options": {"kept": 2},
     }
 

@@ -1,0 +1,283 @@
+"""Keeps the stored fields that a class lacks when it updates an object.
+
+An update has three forms of the data: the *stored* data, the *known* data that the class makes of
+it by reading and writing it, and the *new* data. What is stored but not known belongs to another
+version of the class, and is added to the new data.
+
+Such a field must stay with the thing that it describes. Wherever the new data does not show which
+of its parts continues a stored part, the update is refused rather than guessed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from pyswarm.model.aliases import model_keys
+from pyswarm.model.converters import dumps
+from pyswarm.model.round_trip import is_model, is_record
+from pyswarm.model.type_tags import Tagged, split_tags, untag
+
+IDENTITY_FIELDS = ("id", "name", "key")
+"""The fields that identify a nested object across a change. The first that fits is used."""
+
+
+class AmbiguousField(Exception):
+    """It is not clear where the unknown field at ``path`` belongs in the new data."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self.path = path
+
+
+class Part(NamedTuple):
+    """Tagged data, and the value that it stands for. The value is None where it is not known."""
+
+    data: Any
+    value: Any = None
+
+    @property
+    def content(self) -> Any:
+        """The data without its outermost tag."""
+        return untag(self.data)[1]
+
+    def fields(self) -> dict[Any, Part]:
+        """Return the parts of a dict."""
+        data, value = self.content, self._root()
+        if isinstance(value, Mapping) and len(value) == len(data):
+            is_by_key = all(key in value for key in data)
+            values = [value[key] for key in data] if is_by_key else list(value.values())
+        else:
+            has_fields = is_record(type(value))
+            values = [getattr(value, str(key), None) if has_fields else None for key in data]
+        return {key: Part(data[key], item) for key, item in zip(data, values, strict=True)}
+
+    def items(self) -> list[Part]:
+        """Return the parts of a list."""
+        data, value = self.content, self._root()
+        is_aligned = isinstance(value, list | tuple | deque) and len(value) == len(data)
+        return list(map(Part, data, value if is_aligned else [None] * len(data)))
+
+    def keys_of(self, field: Any) -> tuple[Any, ...]:
+        """Return the keys under which a field may be stored, with the preferred key first."""
+        cls: Any = type(self.value)
+        return model_keys(cls).get(field, (field,)) if is_model(cls) else (field,)
+
+    def _root(self) -> Any:
+        is_root_model = getattr(self.value, "__pydantic_root_model__", False)
+        return self.value.root if is_root_model else self.value
+
+    def tagged(self, content: Any) -> Any:
+        """Return ``content`` with this part's tag."""
+        return Tagged(self.data.tag, content) if type(self.data) is Tagged else content
+
+
+def with_preferred_keys(new: Part) -> Any:
+    """Return the data of a part that replaces nothing."""
+    if type(new.content) is dict:
+        fields = new.fields().items()
+        return new.tagged({new.keys_of(key)[0]: with_preferred_keys(part) for key, part in fields})
+    if type(new.content) is list:
+        return new.tagged([with_preferred_keys(part) for part in new.items()])
+    return new.data
+
+
+def with_unknown(new: Part, stored: Any, known: Part, path: str = "") -> Any:
+    """Return the data of ``new``, with everything that ``stored`` has and ``known`` lacks. Raises
+    :class:`AmbiguousField`."""
+    content = untag(stored)[1]
+    if type(new.content) not in (dict, list):
+        is_unchanged = new.data == known.data and type(new.content) is type(known.content)
+        return stored if is_unchanged else new.data  # the stored form may be more precise
+    is_comparable = type(new.content) is type(content) is type(known.content)
+    if not is_comparable or _is_other_class(new, known):
+        return with_preferred_keys(new)
+    if type(content) is list:
+        return new.tagged(_merged_items(new, content, known, path))
+    merged = _merged_fields(new, content, known, path)
+    # A class that sees no union here must not drop the tag of one that does.
+    keeps_tag = type(new.data) is not Tagged and is_record(type(new.value))
+    return Part(stored).tagged(merged) if keeps_tag else new.tagged(merged)
+
+
+def _is_other_class(new: Part, known: Part) -> bool:
+    """Return whether one member of a union has replaced another."""
+    if not (is_record(type(new.value)) or is_record(type(known.value))):
+        tags = [untag(part.data)[0] for part in (new, known)]
+        return new.value is None and tags[0].partition(" ")[0] != tags[1].partition(" ")[0]
+    return type(new.value) is not type(known.value)
+
+
+def _merged_fields(new: Part, stored: dict[Any, Any], known: Part, path: str) -> dict[Any, Any]:
+    new_fields, known_fields = new.fields(), known.fields()
+    if path and not isinstance(new.value, Mapping):
+        identity = next((key for key in IDENTITY_FIELDS if key in known_fields), None)
+        if identity and new.content.get(identity) != known.content[identity]:
+            _check_nothing_unknown(stored, known, path)  # it was either renamed or replaced
+    known_keys = {key for field in known_fields for key in known.keys_of(field)}
+    merged = {key: content for key, content in stored.items() if key not in known_keys}
+    for field in _moved_fields(new_fields, known_fields):
+        for key in filter(stored.__contains__, known.keys_of(field)):
+            _check_nothing_unknown(stored[key], known_fields[field], f"{path}.{untag(key)[1]}")
+    for field, part in new_fields.items():
+        keys = new.keys_of(field)
+        present = [key for key in keys if key in stored]
+        if present and field in known_fields:
+            old = known_fields[field]
+            # If several keys are stored and disagree, one of them has what the class has read.
+            source = max(
+                present, key=lambda key: len(present) == 1 or _covers(stored[key], old.data)
+            )
+            content = with_unknown(part, stored[source], old, f"{path}.{untag(source)[1]}")
+        else:
+            content = with_preferred_keys(part)
+        merged |= dict.fromkeys(present or keys[:1], content)
+    return merged
+
+
+def _moved_fields(new: dict[Any, Part], known: dict[Any, Part]) -> Iterator[Any]:
+    """Yield the known fields between which content seems to have moved, as in a swap."""
+    vacated = {
+        _text(part.data): field
+        for field, part in known.items()
+        if type(part.content) is dict and (field not in new or new[field].data != part.data)
+    }
+    for field, part in new.items() if vacated else ():
+        is_changed = field not in known or known[field].data != part.data
+        if is_changed and (origin := vacated.get(_text(part.data), field)) != field:
+            yield from (origin, field) if field in known else (origin,)
+
+
+def _merged_items(new: Part, stored: list[Any], known: Part, path: str) -> list[Any]:
+    new_items, known_items = new.items(), known.items()
+    if len(stored) != len(known_items):  # the class drops items, as a set drops equal ones
+        if new.data == known.data:
+            return stored
+        if known_items:
+            for position, item in enumerate(stored):
+                like = next((one for one in known_items if _covers(item, one.data)), known_items[0])
+                _check_nothing_unknown(item, like, f"{path}[{position}]")
+        return [with_preferred_keys(item) for item in new_items]
+    sources = _stored_positions(stored, known_items)
+    unknown = {
+        position: field
+        for position, source in enumerate(sources)
+        for field in _first_unknown(stored[source], known_items[position], f"{path}[{source}]")
+    }
+    if hasattr(new.value, "_fields") and len(new_items) == len(known_items):  # a named tuple
+        origins: list[int | None] = list(range(len(new_items)))
+    else:
+        origins = _origins(new_items, known_items, [stored[at] for at in sources], unknown)
+    return [
+        with_preferred_keys(item)
+        if origin is None
+        else with_unknown(
+            item, stored[sources[origin]], known_items[origin], f"{path}[{sources[origin]}]"
+        )
+        for item, origin in zip(new_items, origins, strict=True)
+    ]
+
+
+def _stored_positions(stored: list[Any], known: list[Part]) -> list[int]:
+    """Return the stored position of each known item. They differ if the class sorts its items."""
+    positions = list(range(len(stored)))
+    misplaced = [at for at in positions if not _covers(stored[at], known[at].data)]
+    free, unmatched = [*misplaced], []
+    for at in misplaced:
+        source = next((other for other in free if _covers(stored[other], known[at].data)), None)
+        if source is None:
+            unmatched.append(at)
+        else:
+            positions[at] = source
+            free.remove(source)
+    for at, source in zip(unmatched, free, strict=True):  # the class has converted their values
+        positions[at] = source
+    return positions
+
+
+def _covers(stored: Any, known: Any) -> bool:
+    """Return whether the two agree in the fields that both have."""
+    stored, known = untag(stored)[1], untag(known)[1]
+    if type(stored) is type(known) is dict:
+        return all(_covers(stored[key], known[key]) for key in known if key in stored)
+    if type(stored) is type(known) is list:
+        return len(stored) == len(known) and all(map(_covers, stored, known))
+    return bool(stored == known)
+
+
+def _origins(
+    new: list[Part], known: list[Part], stored: list[Any], unknown: dict[int, str]
+) -> list[int | None]:
+    """Return the position of the known item that each new item continues: an equal item, or else
+    the item with the same identity. ``unknown`` has an unknown field of each item that has any."""
+    equal: dict[str, deque[int]] = {}
+    for position, item in enumerate(known):
+        equal.setdefault(_item_text(item), deque()).append(position)
+    twins = {text: [*group] for text, group in equal.items()}
+    origins = [group.popleft() if (group := equal.get(_item_text(item))) else None for item in new]
+    left = {position: None for group in equal.values() for position in group}
+    for text, positions in twins.items():  # which of several equal items has gone?
+        is_partly_kept = 0 < len(equal[text]) < len(positions)
+        if is_partly_kept and any(stored[twin] != stored[positions[0]] for twin in positions):
+            for twin in filter(unknown.__contains__, positions):
+                raise AmbiguousField(unknown[twin])
+    for field in IDENTITY_FIELDS:
+        before, after = _by_identity(known, field), _by_identity(new, field)
+        if before and after:
+            for identity, position in after.items():
+                if origins[position] is None and (origin := before.get(identity, -1)) in left:
+                    origins[position] = origin
+                    del left[origin]
+            break
+    # An item that has gone may have been removed, or changed into one of the new items.
+    added = [item for item, origin in zip(new, origins, strict=True) if origin is None]
+    for position in filter(unknown.__contains__, left):
+        old = known[position]
+        alike = (item for item in added if type(item.content) is type(old.content))
+        if not all(_is_other_class(item, old) for item in alike):
+            raise AmbiguousField(unknown[position])
+    return origins
+
+
+def _by_identity(items: list[Part], field: str) -> dict[str, int]:
+    """Return the positions of the items by this field, or nothing unless it tells them apart."""
+    positions = [
+        (_text(item.content[field]), position)
+        for position, item in enumerate(items)
+        if type(item.content) is dict and field in item.content
+    ]
+    return dict(positions) if len(dict(positions)) == len(positions) else {}
+
+
+def _check_nothing_unknown(stored: Any, known: Part, path: str) -> None:
+    for field in _first_unknown(stored, known, path):
+        raise AmbiguousField(field)
+
+
+def _first_unknown(stored: Any, known: Part, path: str) -> list[str]:
+    """Return the path of an unknown field, or an empty list if there is none."""
+    field = next(unknown_paths(stored, known, path), None)
+    return [] if field is None else [field]
+
+
+def unknown_paths(stored: Any, known: Part, path: str = "") -> Iterator[str]:
+    """Yield the paths of the fields that ``stored`` has and ``known`` lacks."""
+    stored = untag(stored)[1]
+    if type(stored) is type(known.content) is dict:
+        parts = {key: part for name, part in known.fields().items() for key in known.keys_of(name)}
+        for key, content in stored.items():
+            step = f"{path}.{untag(key)[1]}"
+            yield from unknown_paths(content, parts[key], step) if key in parts else [step]
+    elif type(stored) is type(known.content) is list:
+        for position, (content, part) in enumerate(zip(stored, known.items(), strict=False)):
+            yield from unknown_paths(content, part, f"{path}[{position}]")
+
+
+def _item_text(item: Part) -> str:
+    """Return text that is the same for equal items of the same class."""
+    return f"{type(item.value).__name__} {untag(item.data)[0]} {_text(item.data)}"
+
+
+def _text(data: Any) -> str:
+    return dumps(split_tags(data)[0])

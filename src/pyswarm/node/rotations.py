@@ -1,0 +1,119 @@
+"""Keeps a rotated secret or config in use when a deployment names an earlier version.
+
+A rotation replaces ``key`` by ``key_v2``, but controllers, scripts and stack files go on saying
+``key``. The new version therefore records its predecessors, and their names lead to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.model import Config, Predecessors, Secret, ServiceSpec
+from pyswarm.model.references import (
+    Reference,
+    reference_parts,
+    references,
+    with_id_and_name,
+    with_references,
+)
+from pyswarm.secretstore.rules import version_of
+from pyswarm.store import Reader
+
+ROTATIONS_FORMAT = 5  # the format that introduced ``predecessors``
+
+DIGESTS_MAX = 16
+"""How many replaced payloads a version remembers: the first, which a stack file is most likely to
+have, and the latest."""
+
+Payload = Secret | Config
+
+
+def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
+    """Return the record for a new version that replaces these versions, given oldest first."""
+    oldest = replaced[0]
+    earlier = oldest.predecessors or Predecessors(oldest.version_of or oldest.spec.name)
+    added = [version.payload.digest for version in replaced if version.payload is not None]
+    digests = [*dict.fromkeys([*earlier.digests, *added])]
+    return Predecessors(earlier.first_name, (*digests[:1], *digests[1:][1 - DIGESTS_MAX :]))
+
+
+def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
+    """Return the versions that rotations have made of the one called ``name``, latest first."""
+    base, number = version_of(name.lower())
+    later = [
+        version
+        for version in view.select(kind, "rotated", base)
+        if version_of(version.predecessors.first_name)[1] <= number < _number(version)
+    ]
+    return sorted(later, key=_number, reverse=True)
+
+
+def _number(version: Payload) -> int:
+    return version_of(version.spec.name)[1]
+
+
+def current_version(view: Reader, kind: str, versions: Sequence[Payload]) -> Payload | None:
+    """Return the latest of ``versions`` (latest first) that is in use, or else the latest. A
+    version whose rollout was rolled back is not in use, and so does not spread."""
+    used = (version for version in versions if view.services_using(kind, version.id))
+    return next(used, versions[0] if versions else None)
+
+
+def by_name(view: Reader, kind: str, name: str) -> Any:
+    """Return the object with this name. If a rotation has removed it, return its current
+    version."""
+    found = view.by_name(kind, name)
+    if found is None and kind in ("secret", "config"):
+        return current_version(view, kind, rotated_versions(view, kind, name))
+    return found
+
+
+def with_current_versions(
+    view: Reader, spec: ServiceSpec, current: ServiceSpec | None
+) -> ServiceSpec:
+    """Return ``spec`` with the current version of each secret and config that it refers to only by
+    name. A service keeps the version that it has in ``current``: only a rotation moves it on."""
+    named = {(parts.kind, parts.name) for parts in map(reference_parts, references(spec.task))}
+
+    def change(reference: Reference) -> Any:
+        kind, id, name, _ = reference_parts(reference)
+        if id or not (versions := rotated_versions(view, kind, name)):
+            return reference
+        if (exact := view.by_name(kind, name)) is not None:
+            # A spec that names two versions wants both, as a server that accepts either key does.
+            versions = [*(one for one in versions if (kind, one.spec.name) not in named), exact]
+        version = _mounted(current, reference, versions) or current_version(view, kind, versions)
+        return _referring_to(reference, version)
+
+    return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
+def without_reverted_rotations(
+    view: Reader, spec: ServiceSpec, current: ServiceSpec
+) -> ServiceSpec:
+    """Return ``spec`` with the rotated versions that ``current`` has, in place of any earlier
+    versions for the same files."""
+
+    def change(reference: Reference) -> Any:
+        kind, _, name, _ = reference_parts(reference)
+        later = rotated_versions(view, kind, name)
+        return _referring_to(reference, _mounted(current, reference, later))
+
+    return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
+def _mounted(
+    spec: ServiceSpec | None, reference: Reference, versions: Sequence[Payload]
+) -> Payload | None:
+    """Return the one of ``versions`` that ``spec`` has as the file of ``reference``."""
+    kind, _, _, file = reference_parts(reference)
+    mounted = map(reference_parts, references(spec.task)) if spec is not None else ()
+    ids = [parts.id for parts in mounted if (parts.kind, parts.file) == (kind, file)]
+    return next((version for version in versions if version.id in ids), None)
+
+
+def _referring_to(reference: Reference, version: Payload | None) -> Any:
+    return with_id_and_name(reference, version.id, version.spec.name) if version else reference
