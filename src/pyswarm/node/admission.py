@@ -25,7 +25,6 @@ from pyswarm.model.kinds import check_kind
 from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
 from pyswarm.model.object_codec import ObjectCodec, StoredForm
-from pyswarm.node.objects import object_name, objects_of
 from pyswarm.node.plugins import ADMISSION, missing_plugins, plugin_name
 from pyswarm.store import Reader, Transaction
 
@@ -70,8 +69,8 @@ class SwarmView:
     def objects(self, cls: type[T], *, kind: str | None = None) -> dict[str, T]:
         """Return the specs of a kind's objects by name, without those that do not fit ``cls``."""
         codec, specs = ObjectCodec(cls), {}
-        for resource in objects_of(self._reader, kind or codec.kind.name):
-            name = object_name(resource)
+        for resource in self._reader.select("resource", "kind", kind or codec.kind.name):
+            name = _object_name(resource.spec)
             with suppress(UndecodableObject):
                 specs[name] = codec.decode(resource.spec.payload, name, resource.spec.class_version)
         return specs
@@ -210,7 +209,7 @@ class Admission:
     ) -> ResourceSpec:
         """Pass an object through the functions for its kind in order, and return the result."""
         self._check_none_missing(tx, spec.kind)
-        name = spec.name.partition("/")[2]
+        name = _object_name(spec)
         for function in self.functions:
             if isinstance(function, _ObjectAdmission) and function.kind == spec.kind:
                 with _blaming(function, f"{spec.kind} {name}"):
@@ -238,6 +237,10 @@ class Admission:
                 f"cluster.remove_plugin({missing[0]!r})",
                 details={"plugins": missing},
             )
+
+
+def _object_name(spec: ResourceSpec) -> str:
+    return spec.name.removeprefix(f"{spec.kind}/")
 
 
 def _guarded_kind(plugin: str) -> str:
