@@ -149,7 +149,7 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _problems(self, stale: bool = False) -> list[str]:
         member = self._member
         return await member.read(
-            lambda store: stuck_objects(store.all("resource"), member.now()), stale=stale
+            lambda store: stuck_objects(store.all("resource"), member.cluster_time()), stale=stale
         )
 
     @writes
