@@ -55,9 +55,14 @@ def adapt_trio() -> None:
         )
     _trio("_io_epoll").select = _Select(monkey.get_original("select", "epoll"), are_greenlets)
     if are_greenlets:  # they all run in the main thread, whose signals belong to the application
-        for name in ("_ki", "_wakeup_socketpair"):
-            _trio(name).is_main_thread = lambda: False
+        leave_signals_alone()
         _give_entry_queues_a_native_lock()
+
+
+def leave_signals_alone() -> None:
+    """Keep trio from handling signals in any thread."""
+    for name in ("_ki", "_wakeup_socketpair"):
+        _trio(name).is_main_thread = lambda: False
 
 
 @cache

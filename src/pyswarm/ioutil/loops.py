@@ -34,6 +34,7 @@ from pyswarm.ioutil.clock import RealTrioClock, simulated_clock
 from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
+from pyswarm.ioutil.wsgi_servers import adapt_to_server
 
 T = TypeVar("T")
 
@@ -360,6 +361,7 @@ class LoopThread(BackgroundLoop):
     def start(self) -> None:
         """Start the thread, and return as soon as it accepts calls."""
         greenlets.adapt_trio()
+        adapt_to_server()
         self._thread.start()
         self._started.wait()
         if self._token is None:
