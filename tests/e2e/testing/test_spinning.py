@@ -1,6 +1,7 @@
 """Virtual time passes although a task never waits, and under anyio's repeated cancellation."""
 
 import asyncio
+import time
 
 import pytest
 import trio
@@ -55,6 +56,28 @@ def test_anyio_cancellation_ends_a_call_that_waits_and_a_whole_swarm():
                     assert inner.cancelled_caught
                     await anyio.sleep_forever()
         assert outer.cancelled_caught
+
+    run_in_virtual_loop(test)
+
+
+def test_the_clock_waits_for_anyio_threads_whose_results_keep_their_order():
+    anyio = pytest.importorskip("anyio")
+
+    async def test():
+        async with LocalSwarm(1, 0, virtual_time=True, seed=1):
+            loop, finished = asyncio.get_running_loop(), []
+
+            async def work(seconds):
+                await anyio.to_thread.run_sync(time.sleep, seconds)
+                finished.append(
+                    await anyio.to_thread.run_sync(anyio.from_thread.run_sync, loop.time)
+                )
+                return seconds
+
+            began = loop.time()
+            tasks = [asyncio.create_task(work(seconds)) for seconds in (0.06, 0.03, 0)]
+            assert [await task for task in asyncio.as_completed(tasks)] == [0.06, 0.03, 0]
+            assert finished == [began] * 3
 
     run_in_virtual_loop(test)
 

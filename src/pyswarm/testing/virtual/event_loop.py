@@ -19,6 +19,7 @@ from concurrent import futures
 from contextlib import asynccontextmanager
 from contextvars import Context
 from itertools import count
+from queue import Empty, SimpleQueue
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
 
 from pyswarm.errors import FailedPrecondition, Unimplemented
@@ -32,6 +33,11 @@ from pyswarm.ioutil.determinism import (
 )
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
+from pyswarm.testing.virtual.anyio_support import (
+    first_busy_worker,
+    is_busy_worker,
+    is_repeated_cancellation,
+)
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -86,8 +92,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     runs in the same thread and on the same clock, so that its seed repeats the whole test.
 
     Sockets, subprocesses and trio's primitives raise ``Unimplemented``, and end the swarm's block
-    even if the error is caught. The clock waits for ``asyncio.to_thread``. If a task polls with
-    ``sleep(0)`` and never waits, time passes in small steps.
+    even if the error is caught. The clock waits for ``asyncio.to_thread`` and ``anyio.to_thread``.
+    If a task polls with ``sleep(0)`` and never waits, time passes in small steps.
     """
 
     _ready: deque[asyncio.Handle]
@@ -108,6 +114,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         awaits."""
         self._busy_rounds = 0  # since all tasks last waited
         self._only_anyio_ran = False
+        self._from_anyio: dict[threading.Thread, SimpleQueue[asyncio.Handle]] = {}
+        """The callbacks of anyio's threads, which are held back like the results of ``_jobs``."""
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
 
@@ -184,7 +192,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         has_due_timer = self._next_timer() <= self._now
         # anyio repeats a cancellation in every round until the task has ended. If such a round has
         # woken no task, the next ones will not either.
-        only_anyio = bool(self._ready) and all(map(_is_anyio_cancellation, self._ready))
+        only_anyio = bool(self._ready) and all(map(is_repeated_cancellation, self._ready))
         is_idle = not self._ready or (only_anyio and self._only_anyio_ran)
         self._only_anyio_ran = only_anyio and not has_due_timer and not is_idle
         if is_idle and not has_due_timer:
@@ -203,6 +211,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         """Advance to the next event, at most to ``limit``."""
         if self._jobs:
             self._finish_job()
+            return
+        if (worker := first_busy_worker(self)) is not None and self._hear_from(worker):
             return
         if self._guest is not None and self._guest.advance(limit):
             self._now = self._guest.now
@@ -315,11 +325,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         if not (job.done() or result.done()):
             if self._sleep(THREAD_WAIT_S):
                 return
-            error = Unimplemented(
-                f"a worker thread has not finished within {THREAD_WAIT_S:g} s of real time",
-                hint="the clock stands still while a thread runs, so it must not wait for a task",
-            )
-            self._fail(error)
+            self._fail(error := _slow_thread_error())
             result.set_exception(error)
         self._jobs.popleft()
         if result.done():
@@ -331,10 +337,25 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         else:
             result.set_result(job.result())
 
+    def _hear_from(self, worker: threading.Thread) -> bool:
+        """Wait for the next callback of one of anyio's threads; return whether it came."""
+        callbacks = self._from_anyio.setdefault(worker, SimpleQueue())
+        try:
+            self._ready.append(callbacks.get(timeout=THREAD_WAIT_S))
+        except Empty:
+            self._fail(_slow_thread_error())
+            return False
+        return True
+
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
-        """Call ``callback`` in the loop. Only threads of ``run_in_executor`` may do this."""
+        """Call ``callback`` in the loop. Only threads of ``run_in_executor`` and of anyio may do
+        this."""
+        if is_busy_worker(worker := threading.current_thread(), self):
+            handle = asyncio.Handle(callback, args, self, context)
+            self._from_anyio.setdefault(worker, SimpleQueue()).put(handle)
+            return handle
         thread = threading.get_ident()
         is_known = self._thread_id in (thread, None) or thread in self._worker_threads
         # The garbage collector finalizes async generators through create_task, from any thread.
@@ -355,8 +376,11 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         )
 
 
-def _is_anyio_cancellation(handle: asyncio.Handle) -> bool:
-    return getattr(getattr(handle, "_callback", None), "__name__", "") == "_deliver_cancellation"
+def _slow_thread_error() -> Unimplemented:
+    return Unimplemented(
+        f"a worker thread has not finished within {THREAD_WAIT_S:g} s of real time",
+        hint="the clock stands still while a thread runs, so it must not wait for a task",
+    )
 
 
 def _round_up(seconds: float) -> float:
