@@ -9,4 +9,5 @@ COPY examples/replicated_app.py examples/deploy/healthcheck.py /app/
 WORKDIR /data
 USER 1000:1000
 # Without a shell in between, uvicorn gets the stop signal, and the replica hands over its vote.
-CMD ["uvicorn", "replicated_app:app", "--app-dir=/app", "--host=0.0.0.0", "--port=8000"]
+# An empty host listens on IPv4 and IPv6, whereas 0.0.0.0 and :: each cover only one of them.
+CMD ["uvicorn", "replicated_app:app", "--app-dir=/app", "--host=", "--port=8000"]

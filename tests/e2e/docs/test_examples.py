@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -51,6 +52,17 @@ def test_the_failover_operator_promotes_a_replica() -> None:
     output = "the primary is orders-node-2\nthe primary is orders-node-3\n"
     assert _run("failover_operator.py") == (0, output)
     assert len((EXAMPLES / "failover_operator.py").read_text().splitlines()) <= 50
+
+
+@pytest.mark.long
+def test_the_replicated_application_keeps_its_settings_under_faults(tmp_path: Path) -> None:
+    if not (find_spec("fastapi") and find_spec("httpx")):
+        pytest.skip("fastapi and httpx are not installed")
+    for name in ("replicated_app.py", "test_replicated_app.py"):
+        shutil.copy(EXAMPLES / name, tmp_path)
+    command = [sys.executable, "-m", "pytest", "-p", "no:asyncio", "--swarm-seeds=3"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
+    assert "= 3 passed" in done.stdout, done.stdout
 
 
 @pytest.mark.long
