@@ -305,6 +305,24 @@ def test_custom_objects_support_watches_and_transactions(caller: Caller) -> None
     caller.run(behaviour)
 
 
+def test_an_object_of_a_later_version_is_held_during_a_block(caller: Caller) -> None:
+    @pyswarm.kind("Database", version=2)
+    @attrs.frozen
+    class Postgres:
+        major: int
+
+    async def behaviour(cluster) -> None:
+        databases = cluster.objects(Postgres)
+        async with entered(databases.hold("orders", Postgres(16))) as held:
+            await done(held.update(Postgres(17)))
+            assert not await done(held.wait_lost(0))
+            [seen] = await done(databases.list())
+            assert (seen.spec, seen.class_version) == (Postgres(17), 2)
+        assert await done(databases.list()) == []
+
+    caller.run(behaviour)
+
+
 def test_a_controller_watches_nodes_and_services(caller: Caller) -> None:
     calls = []
 
