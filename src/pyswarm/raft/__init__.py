@@ -29,6 +29,7 @@ from .configuration import (
 )
 from .disaster import ForcedCluster, force_new_cluster, latest_configuration, new_epoch
 from .entry import Entry, EntryKind, HardState, MemberID
+from .membership import Probe
 from .message import Message
 from .pipeline import Pipeline
 from .progress import ProgressState, Reachability
@@ -44,10 +45,11 @@ from .wire import decode, encode
 __all__ = [
     "SNAPSHOT_CHUNK_BYTES_MAX", "TICK_SECONDS", "AddMember", "Configuration", "DemoteMember",
     "DiskLost", "Entry", "EntryKind", "FollowerStatus", "ForcedCluster", "HardState", "Member",
-    "MemberID", "MembershipChange", "Message", "Pipeline", "ProgressState", "PromoteMember",
-    "RaftConfig", "Reachability", "Ready", "RemoveMember", "Replica", "Rng", "Role", "SlicePacker",
-    "Snapshot", "Start", "Starts", "Status", "UpdateMember", "decode", "encode",
-    "force_new_cluster", "latest_configuration", "new_epoch", "split_chunks", "unpack_slices",
+    "MemberID", "MembershipChange", "Message", "Pipeline", "Probe", "ProgressState",
+    "PromoteMember", "RaftConfig", "Reachability", "Ready", "RemoveMember", "Replica", "Rng",
+    "Role", "SlicePacker", "Snapshot", "Start", "Starts", "Status", "UpdateMember", "decode",
+    "encode", "force_new_cluster", "latest_configuration", "new_epoch", "split_chunks",
+    "unpack_slices",
 ]
 
 export_classes(globals())

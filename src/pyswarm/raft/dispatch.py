@@ -103,6 +103,9 @@ def step(s: State, message: Message) -> bool | None:
         return False
     if message.from_ not in s.members and is_from_removed(s, message):
         return False
+    if s.is_sole_voter and starts.commits_without_sole_voter(s, message):
+        starts.refuse_disk(s)
+        return False
     if message.term != s.term and not apply_term_rules(s, message):
         return False
     return HANDLERS[s.role][type(message)](s, message)

@@ -69,6 +69,10 @@ class Starts:
     """How often the member was started from this disk."""
     known: tuple[Start, ...] = ()
     """The latest start of each other member."""
+    announced: tuple[Start, ...] = ()
+    """The last start of this member that it announced to each peer; ``member`` is the peer."""
+    refusal: str = ""
+    """Why this disk must never be used again, such as ``"outdated"``; empty while it may be."""
 
 
 @attrs.frozen

@@ -20,7 +20,7 @@ from pyswarm.raft.message import (
 )
 from pyswarm.raft.role import FOLLOWER, LEADER
 from pyswarm.raft.snapshot import Snapshot
-from pyswarm.raft.starts import mark_disk_outdated
+from pyswarm.raft.starts import refuse_disk
 from pyswarm.raft.state import SnapshotReceiver, State, receiver_key
 
 
@@ -58,7 +58,7 @@ def on_heartbeat(s: State, m: Heartbeat) -> None:
     ``commit`` above what this member has acknowledged: if it is above the log, entries are lost."""
     on_leader_message(s, m)
     if m.commit > s.log.last_index:
-        mark_disk_outdated(s)
+        refuse_disk(s)
         return
     follow_commit(s, m.commit)
     if m.round:

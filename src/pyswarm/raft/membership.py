@@ -9,9 +9,15 @@ it is in that member's log. A change is refused
 - while an earlier change is uncommitted;
 - if it promotes a learner that has not caught up, or if the reachable voters would not be a
   majority after it.
+
+A member counts as reachable for an election timeout after its last answer, so that last rule misses
+a crash that has only just happened. Drivers therefore probe the members before they change the
+voters (:class:`Probe`).
 """
 
 from __future__ import annotations
+
+import attrs
 
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.raft.configuration import (
@@ -26,8 +32,55 @@ from pyswarm.raft.configuration import (
 from pyswarm.raft.entry import EntryKind, MemberID
 from pyswarm.raft.leadership import active_members, append, not_leader_error
 from pyswarm.raft.progress import Progress
+from pyswarm.raft.reads import start_round
 from pyswarm.raft.role import Role
 from pyswarm.raft.state import State
+
+
+@attrs.frozen
+class Probe:
+    """A round of heartbeats by which a leader finds out which members work at this moment."""
+
+    term: int
+    """The leader's term."""
+    round: int
+    """The number of the round."""
+    index: int
+    """The commit index when the round began."""
+    tick: int
+    """The tick at which it began."""
+
+
+def begin_probe(s: State) -> Probe:
+    """Send a round of heartbeats; see ``Replica.probe_members``."""
+    if s.role is not Role.LEADER:
+        raise not_leader_error(s)
+    start_round(s)
+    for id in s.batched:
+        s.expedite(id)
+    return Probe(s.term, s.round, s.log.commit_index, s.now)
+
+
+def is_confirmed(s: State, change: MembershipChange, probe: Probe) -> bool:
+    """Return whether the probe shows that ``change`` is safe; see ``Replica.is_confirmed``."""
+    if s.role is not Role.LEADER or s.term != probe.term:
+        raise not_leader_error(s)
+    after = apply_change(s.configuration, change)
+    is_forced = isinstance(change, RemoveMember) and change.force
+    if is_forced or isinstance(change, AddMember) or after.voters == s.configuration.voters:
+        return True
+    working = [
+        p.id for p in s.progress.values() if p.round >= probe.round and p.match >= probe.index
+    ]
+    age, timeout = s.now - probe.tick, s.config.election_timeout_ticks
+    if after.has_quorum([s.id, *working]) and age < 2 * timeout:  # old answers prove nothing
+        return True
+    if age < timeout:
+        return False
+    raise FailedPrecondition(
+        "raft: too few voters answer, so the change may result in loss of quorum",
+        hint="bring another manager back first",
+    )
 
 
 def propose_membership(s: State, change: MembershipChange) -> int:

@@ -395,13 +395,18 @@ def decode_hard_state(body: bytes) -> HardState:
 def _form_of(state: HardState) -> tuple[Any, ...]:
     """Return the values to encode. If no start was counted, the restart counters are omitted, as in
     versions that do not count starts."""
-    plain = (state.term, state.vote, state.epoch)
-    return (*plain, (state.starts.own, state.starts.known)) if state.starts != Starts() else plain
+    plain, starts = (state.term, state.vote, state.epoch), state.starts
+    if starts.announced or starts.refusal:
+        return (*plain, (starts.own, starts.known, starts.announced, starts.refusal))
+    return (*plain, (starts.own, starts.known)) if starts != Starts() else plain
 
 
 def _hard_state(term: int, vote: int | None, epoch: int, starts: Any = (0, ())) -> HardState:
-    own, known = starts
-    return HardState(term, vote, epoch, Starts(own, tuple([Start(*start) for start in known])))
+    return HardState(term, vote, epoch, _starts(*starts))
+
+
+def _starts(own: int, known: Any, announced: Any = (), refusal: str = "") -> Starts:
+    return Starts(own, tuple(map(Start._make, known)), tuple(map(Start._make, announced)), refusal)
 
 
 def encode_entries(entries: Sequence[Entry]) -> list[tuple[int, bytes]]:

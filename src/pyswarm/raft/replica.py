@@ -28,6 +28,7 @@ from pyswarm.raft.configuration import Configuration, MembershipChange, encode_c
 from pyswarm.raft.entry import Entry, EntryKind, HardState, MemberID
 from pyswarm.raft.follower import follow_commit
 from pyswarm.raft.log import Write
+from pyswarm.raft.membership import Probe
 from pyswarm.raft.message import Message
 from pyswarm.raft.ready import Ready
 from pyswarm.raft.role import LEADER, Role
@@ -74,7 +75,7 @@ class Replica:
         often. Every method that changes the state sets it to False."""
         if bootstrap is not None:
             self._bootstrap(bootstrap)
-        if counts_starts:
+        if counts_starts or hard_state.starts.refusal:
             starts.begin(self._s, rng.child("start"), is_new=fresh)
 
     def _bootstrap(self, configuration: Configuration) -> None:
@@ -164,11 +165,16 @@ class Replica:
 
     @property
     def has_outdated_disk(self) -> bool:
-        """True once this member knows that its disk is an older copy. The driver must then stop
-        it."""
+        """True once this member knows that its disk is an older copy, or after
+        :meth:`refuse_disk`. The driver must then write the next Ready, and stop the member."""
         return self._s.has_outdated_disk
 
     forgot = has_outdated_disk  # the name in earlier releases
+
+    @property
+    def disk_refusal(self) -> str:
+        """Why this member's disk must not be used, such as ``"outdated"``; "" if it may be."""
+        return self._s.starts.refusal
 
     @property
     def is_leader_ready(self) -> bool:
@@ -380,6 +386,28 @@ class Replica:
         """Give up leadership or a candidacy without naming a successor, in the same term."""
         self.is_idle = False
         dispatch.step_down(self._s)
+
+    def refuse_disk(self, reason: str = starts.OUTDATED) -> None:
+        """Withdraw this member from the group for good, because its disk cannot be trusted. The
+        hard state of the next Ready records ``reason``, so that a restart changes nothing."""
+        self.is_idle = False
+        starts.refuse_disk(self._s, reason)
+
+    def probe_members(self) -> Probe:
+        """Ask all members whether they work at this moment. Do that before a change of the voters,
+        and pass the result to :meth:`is_confirmed`. Raises ``Unavailable`` unless this member
+        leads."""
+        self.is_idle = False
+        return membership.begin_probe(self._s)
+
+    def is_confirmed(self, change: MembershipChange, probe: Probe) -> bool:
+        """Return True once a majority of the voters that ``change`` leaves has answered ``probe``
+        and stored all that was committed before it, and False while answers may still come.
+
+        Raises ``FailedPrecondition`` if too few have done so within an election timeout, and
+        otherwise what :meth:`propose_membership` raises.
+        """
+        return membership.is_confirmed(self._s, change, probe)
 
     def expedite(self, id: MemberID) -> None:
         """Send a learner its entries without delay for a while, because a caller there waits for

@@ -6,22 +6,24 @@ acknowledgement. The member itself cannot detect that. Its peers can, because th
 often* it has started:
 
 - Each start from a disk has a number, one above the previous number, and a random nonce, its
-  *mark*. The number is on disk before the member tells any peer.
-- The member notifies all peers (:class:`~pyswarm.raft.message.Started`) until they have answered.
-  They answer once they have stored the number on *their* disks, so they remember it after their own
-  restarts.
-- A peer that knows a later start, or another start with the same number, answers that this start is
-  not the latest. The member checks the mark in the answer, so answers to an earlier start, or to a
-  delayed message, have no effect.
+  *mark*. The member announces it to its peers (:class:`~pyswarm.raft.message.Started`), who answer
+  once they have stored it on their own disks.
+- A peer that knows a later start, or another start with the same number, refuses the announcement.
+- The member stores what it announces to each peer before it sends it. After a restart, it first
+  repeats that announcement, and announces the new start only once the peer has accepted the old
+  one. However often a copy is started, it therefore never presents a higher number to a peer that
+  knows better.
 - Until all peers have answered, or the shortest election timeout is over, the member neither votes
-  nor campaigns: that gives the peers time to answer that this is not the latest start.
+  nor campaigns. After that, it exchanges votes only with peers that have accepted this start.
 
-A leader also knows which entries the member acknowledged in this term. The commit index in its
-heartbeats is never above these entries, so a log that ends before this index has lost entries,
-however old the copy is.
+Two more signs reveal a copy that was made after the member's last start. The commit index in a
+leader's heartbeats is never above the entries that the member has acknowledged, so a shorter log
+has lost entries. And nothing can be committed beyond the log of a group's only voter.
 
-A member with its latest disk is never refused. Its number is above every number that it announced
-before, and its log has all entries that it acknowledged to the leader of this term, since no other
+A member that finds its disk outdated stores that fact, and never takes part in the group again.
+
+A member with its latest disk is never refused. No peer knows a later announcement than the stored
+one, and its log has all entries that it acknowledged to the leader of this term, since no other
 leader has truncated it meanwhile.
 """
 
@@ -31,8 +33,8 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition
-from pyswarm.raft.entry import MemberID, Start, Starts
-from pyswarm.raft.message import Started, StartReply
+from pyswarm.raft.entry import MemberID, Start
+from pyswarm.raft.message import AppendEntries, Heartbeat, Message, Started, StartReply
 from pyswarm.raft.ready import Ready
 from pyswarm.raft.role import Role
 from pyswarm.raft.state import NEVER, State
@@ -43,6 +45,8 @@ positive as a signed 64-bit number."""
 ASK_TICKS_MAX = 1200
 """The longest pause between two announcements to a peer that does not answer (a minute): it may be
 down, or run a version without this check."""
+OUTDATED = "outdated"
+"""The value of ``Starts.refusal`` for an older copy of a disk."""
 NEW_MEMBER = "start it from the disk that it had, or remove it and add a new member"
 
 
@@ -62,13 +66,15 @@ class DiskLost(FailedPrecondition):
 def begin(s: State, rng: Rng, *, is_new: bool) -> None:
     """Count this start and announce it. If the disk has a log but no count, it was written by a
     version without this check, or the storage does not keep the number: then announce nothing."""
-    if is_new or s.starts.own:
+    if s.starts.refusal:
+        refuse_disk(s, s.starts.refusal)
+    elif is_new or s.starts.own:
         s.mark = 1 + rng.getrandbits(MARK_BITS)
         if s.term:
             s.count_start()
             announce_start(s)
     else:
-        s.set_starts(Starts(1, s.starts.known))
+        s.set_starts(own=1)
 
 
 def announce_start(s: State) -> None:
@@ -76,7 +82,7 @@ def announce_start(s: State) -> None:
     vote."""
     if s.role is Role.FOLLOWER or s.role is Role.LEADER:  # older versions read it as a pre-vote
         for id in unanswered_peers(s):
-            s.promise(Started(id, s.id, 0, s.epoch, s.starts.own, s.mark))
+            announce_to(s, id)
     is_late = s.now >= s.silent_until
     s.announce_every = (
         min(2 * s.announce_every, ASK_TICKS_MAX) if is_late else s.config.heartbeat_ticks
@@ -84,70 +90,112 @@ def announce_start(s: State) -> None:
     s.announce_at = s.now + s.announce_every
 
 
+def announce_to(s: State, peer: MemberID, *, may_advance: bool = False) -> None:
+    """Repeat the last announcement to ``peer``. Announce this start instead if there was none, or
+    with ``may_advance``."""
+    start = _find(s.starts.announced, peer)
+    if start is None or may_advance:
+        start = Start(peer, s.starts.own, s.mark)
+        s.set_starts(announced=_updated(s, s.starts.announced, start))
+    s.promise(Started(peer, s.id, 0, s.epoch, start.number, start.mark))
+
+
+def _find(starts: tuple[Start, ...], id: MemberID) -> Start | None:
+    return next((start for start in starts if start.member == id), None)
+
+
+def _updated(s: State, starts: tuple[Start, ...], new: Start) -> tuple[Start, ...]:
+    """Return ``starts`` with ``new`` as its member's entry, and without removed members."""
+    was_removed = s.log.committed_configuration.was_removed
+    kept = [old for old in starts if old.member != new.member and not was_removed(old.member)]
+    return (*kept, new)
+
+
 def unanswered_peers(s: State) -> list[MemberID]:
-    """Return the other members that have not answered."""
+    """Return the other members that have not accepted this start."""
     return [id for id in s.configuration.ids if id != s.id and id not in s.start_acked_by]
+
+
+def may_exchange_votes(s: State, peer: MemberID) -> bool:
+    """Return whether ``peer`` has accepted this start, and otherwise ask it again. A peer that has
+    never announced a start of its own may run a version that does not answer, and is not asked."""
+    is_asked = s.mark and peer in s.members and _find(s.starts.known, peer) is not None
+    if not is_asked or peer in s.start_acked_by:
+        return True
+    announce_to(s, peer)
+    return False
 
 
 def on_started(s: State, m: Started) -> None:
     """Handle another member's announcement that it has started, or that its disk is an older copy
     (number 0)."""
-    if m.from_ not in s.members:
-        return  # this member does not know the sender yet; it will repeat the message
     if not m.number:
-        s.lost_disks = (*s.lost_disks, m.from_)
-        s.set_starts(s.starts)  # this forces a Ready
+        if m.from_ in s.members:
+            s.lost_disks = (*s.lost_disks, m.from_)
+            s.set_starts()  # this forces a Ready
         return
     if s.mark and m.from_ not in s.start_acked_by:
         s.announce_at = s.now  # the sender is up: announce this start to it now
-    known = next((start for start in s.starts.known if start.member == m.from_), None)
-    start = Start(m.from_, m.number, m.mark)
+    known, start = _find(s.starts.known, m.from_), Start(m.from_, m.number, m.mark)
     if known is not None and start != known and start.number <= known.number:
         s.send(StartReply(m.from_, s.id, 0, s.epoch, m.mark, False))
         return
+    if not s.term:
+        return  # a joining member writes nothing yet; the sender will repeat the message
     if start != known:
-        was_removed = s.log.committed_configuration.was_removed
-        others = [
-            other
-            for other in s.starts.known
-            if other is not known and not was_removed(other.member)
-        ]
-        s.set_starts(Starts(s.starts.own, (*others, start)))
+        s.set_starts(known=_updated(s, s.starts.known, start))
     s.promise(StartReply(m.from_, s.id, 0, s.epoch, m.mark, True))
 
 
 def on_start_reply(s: State, m: StartReply) -> None:
-    """Handle a peer's answer: it remembers this start, or knows a later start."""
-    if m.mark != s.mark:
-        return  # an answer to an earlier start of this member
-    s.start_acked_by.add(m.from_)
+    """Handle a peer's answer: it has stored the announcement, or knows a later start."""
+    announced = _find(s.starts.announced, m.from_)
+    if announced is None or m.mark != announced.mark:
+        return  # an answer to an earlier announcement
     if not m.latest:
-        mark_disk_outdated(s)
-    elif not unanswered_peers(s):
-        s.silent_until = s.now
+        refuse_disk(s)
+    elif m.mark != s.mark:
+        announce_to(s, m.from_, may_advance=True)
+    else:
+        s.start_acked_by.add(m.from_)
+        if not unanswered_peers(s):
+            s.silent_until = s.now
 
 
-def mark_disk_outdated(s: State) -> None:
-    """Note that this disk is an older copy. The member tells its peers so, and sends nothing else
-    from now on."""
+def commits_without_sole_voter(s: State, m: Message) -> bool:
+    """Return whether this member's log makes it the only voter, although the message shows that
+    later entries were committed. Every commit would have needed its disk."""
+    is_later = isinstance(m, AppendEntries | Heartbeat) and m.commit > s.log.last_index
+    return is_later and s.configuration.voters == (s.id,)
+
+
+def refuse_disk(s: State, reason: str = OUTDATED) -> None:
+    """Store that this disk must not be used again. The member sends nothing from now on, except to
+    tell its peers that the disk is outdated."""
     if s.has_outdated_disk:
         return
     if s.role is not Role.FOLLOWER:
         s.become_follower(s.term, None)
     s.has_outdated_disk, s.lost_disks, s.announce_at = True, (s.id,), NEVER
-    s.set_starts(s.starts)  # this forces a Ready
-    for id in s.configuration.ids:
+    s.silent_until = NEVER
+    s.set_starts(refusal=reason)
+    for id in s.configuration.ids if reason == OUTDATED else ():
         if id != s.id:
             s.send(Started(id, s.id, 0, s.epoch, 0, s.mark))
 
 
+mark_disk_outdated = refuse_disk  # the name in earlier releases
+
+
 def report_lost_disks(s: State, ready: Ready) -> Ready:
     """Return ``ready`` with the members whose disks are older copies. If this member is one of
-    them, leave out everything else."""
+    them, leave out everything else but the hard state, which records the refusal."""
     if s.has_outdated_disk:
         announcements = [
             message for message in ready.messages if type(message) is Started and not message.number
         ]
-        return Ready(ready.number, messages=tuple(announcements), lost_disks=s.lost_disks)
+        return Ready(
+            ready.number, ready.hard_state, messages=tuple(announcements), lost_disks=s.lost_disks
+        )
     lost, s.lost_disks = s.lost_disks, ()
     return attrs.evolve(ready, lost_disks=lost)

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import attrs
+
 from pyswarm.env import Rng
 from pyswarm.raft.config import RaftConfig
 from pyswarm.raft.configuration import Configuration
@@ -133,7 +135,7 @@ class State:
         """The random nonce of this start, or 0 if the start is not announced."""
         self.is_counted: bool = False
         self.start_acked_by: set[MemberID] = set()
-        """The members that have answered the announcement of this start."""
+        """The members that have accepted the announcement of this start."""
         self.announce_at: int = NEVER
         """The tick at which this start is announced again to the peers."""
         self.announce_every = 1
@@ -251,14 +253,14 @@ class State:
         """Give this start its number. A joining member gets a number only with its first term:
         until the leader contacts it, its disk is empty."""
         self.is_counted = True
-        self.set_starts(Starts(self.starts.own + 1, self.starts.known))
+        self.set_starts(own=self.starts.own + 1)
         self.announce_at = self.now
         if self.configuration.voters != (self.id,):
             self.silent_until = self.now + self.config.election_timeout_ticks
 
-    def set_starts(self, starts: Starts) -> None:
-        """Replace ``starts``; the next Ready has them for the disk."""
-        self.starts, self.saved = starts, UNSAVED
+    def set_starts(self, **changes: Any) -> None:
+        """Change fields of ``starts``; the next Ready has them for the disk."""
+        self.starts, self.saved = attrs.evolve(self.starts, **changes), UNSAVED
 
     def become_follower(self, term: int, leader: MemberID | None, *, retry: bool = False) -> None:
         """Become a follower of ``leader`` (None while it is unknown) in ``term``."""

@@ -86,6 +86,7 @@ from pyswarm.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.storage.errors import DiskFull, WriteFailed
 from pyswarm.storage.protocol import Batch, HasSyncTimes, LogStorage, PolledStorage
 
+PROBE_POLL_SECONDS = 0.005  # how often a membership change looks for the voters' answers
 RETRY_SECONDS = 0.05
 """The interval between two tries while there is no leader."""
 
@@ -250,7 +251,8 @@ class RaftNode(Generic[R_co]):
     ) -> Configuration:
         """Change the membership, on the leader; return the ``Configuration`` once it is committed.
 
-        A learner that is being promoted is given ``timeout`` seconds to catch up with the log.
+        A learner that is being promoted is given ``timeout`` seconds to catch up with the log. A
+        change of the voters is refused unless a majority of the new voters answers now.
         Raises ``Unavailable`` (on another member, after ``timeout``: ``details["leader"]`` names
         the leader) and what ``Replica.propose_membership`` raises.
         """
@@ -260,6 +262,10 @@ class RaftNode(Generic[R_co]):
                 await trio.sleep(RETRY_SECONDS)
 
         async def once(change: MembershipChange) -> Any:
+            probe = self.replica.probe_members()
+            self._wakeup.notify()
+            while not self.replica.is_confirmed(change, probe):  # noqa: ASYNC110
+                await trio.sleep(PROBE_POLL_SECONDS)
             index = self.replica.propose_membership(change)
             return await self._wait_applied(index, self.replica.term)
 
@@ -496,6 +502,8 @@ class RaftNode(Generic[R_co]):
         if ready.messages:
             self._peers.send_messages(ready.messages)
         if ready.lost_disks:
+            if self.replica.has_outdated_disk:  # the next start must be refused as well
+                self.storage.submit(Batch(ready.hard_state), lambda _: None)
             self._peers.on_lost_disks(ready.lost_disks)
         if self._pipeline.is_clear(ready):
             if ready.messages_after_sync:
