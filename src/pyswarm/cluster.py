@@ -300,8 +300,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def now(self) -> float:
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
-        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time. On
-        any node but the leader, it is as accurate as this host's clock.
+        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time.
+        All managers agree on it; on a worker or a client, it is this host's clock.
         """
         return self._backend.cluster_time()
 

@@ -57,7 +57,7 @@ class Renewal:
         self.failures: int = 0  # the number of failures since the last certificate
         self.at: float = 0.0  # when the next renewal is due
         self._rng = rng
-        self._pause_until = 0.0
+        self._failed_at = self._pause_until = 0.0
 
     def issued(self, not_before: float, not_after: float) -> None:
         """Schedule the renewal of a new certificate with this validity."""
@@ -67,12 +67,15 @@ class Renewal:
 
     def is_due(self, now: float, *, forced: bool) -> bool:
         """Return whether to renew now."""
-        return now >= self._pause_until and (forced or now >= self.at)
+        # A clock that was set back must not prolong the pause.
+        is_paused = self._failed_at <= now < self._pause_until
+        return not is_paused and (forced or now >= self.at)
 
     def failed(self, now: float, *, forced: bool) -> None:
         """Wait before the next attempt. A forced renewal is tried again sooner, because a node
         cannot act in its new role without the new certificate."""
         self.failures += 1
+        self._failed_at = now
         longest = FORCED_RETRY_MAX_S if forced else RETRY_MAX_S
         self._pause_until = now + min(retry_delay(self.failures, self._rng), longest)
 

@@ -198,8 +198,10 @@ def _node_problems(node_status: Status, nodes: Sequence[Node]) -> Iterator[str]:
             else ""
         )
         yield f"the swarm has no leader, so nothing can change{since}"
-        if node_status.problem:  # without a leader, it is not recorded in the node's object
-            yield f"node {node_status.hostname}: {node_status.problem}"
+    # A problem reaches the node's object only after a while, and only through a leader.
+    recorded = next((node.message for node in nodes if node.id == node_status.node_id), "")
+    if node_status.problem and node_status.problem != recorded:
+        yield f"node {node_status.hostname}: {node_status.problem}"
     unreachable = {
         manager.node_id for manager in node_status.managers if manager.reachability == "unreachable"
     }

@@ -11,7 +11,8 @@ still be unread when a deadline passes (and the agents on the same machine were 
 deadlines are extended by the time lost.
 
 **Registration** is rate-limited: after opening a session, a node may open three more within eight
-seconds, so that a broken agent cannot fill the log.
+seconds, so that a broken agent cannot fill the log. The count starts over when a node
+restarts after a session that worked.
 """
 
 from __future__ import annotations
@@ -74,6 +75,7 @@ class ToNode:
 class _Attempts:
     since: float  # when the last attempt was admitted; refused ones do not extend the wait
     count: int
+    has_worked: bool = False  # whether a session got as far as a heartbeat
 
 
 @attrs.define
@@ -109,13 +111,17 @@ class Dispatcher:
 
     # -- messages from agents -------------------------------------------------------------
 
-    def admits(self, node: Node | None, node_id: str, addr: str, now: float) -> bool:
-        """Return whether this node may open a session now. If not, send a refusal."""
+    def admits(
+        self, node: Node | None, node_id: str, addr: str, now: float, *, is_first: bool = False
+    ) -> bool:
+        """Return whether this node may open a session now. If not, send a refusal. ``is_first``
+        means that the agent has had no session since it started."""
         if node is None:
             self._refuse(node_id, addr, "not_found", "node not found")
             return False
         attempts = self._attempts.get(node_id)
-        if attempts is None or now - attempts.since > RATE_WINDOW_S:
+        has_restarted = is_first and attempts is not None and attempts.has_worked
+        if attempts is None or has_restarted or now - attempts.since > RATE_WINDOW_S:
             self._attempts[node_id] = attempts = _Attempts(now, -1)
         attempts.count += 1
         if attempts.count > RATE_COUNT:
@@ -166,6 +172,8 @@ class Dispatcher:
         session = self._session_for(node_id, addr, session_id)
         if session is None:
             return
+        if (attempts := self._attempts.get(node_id)) is not None:
+            attempts.has_worked = True
         session.period = self._next_period()
         session.deadline = now + GRACE_PERIODS * session.period
         self._set_deadline(node_id, session.deadline)

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
@@ -140,6 +140,9 @@ class ExecutorBridge:
         self._pending: dict[str, dict[Operation, _Pending]] = {}
         self._adopted: dict[str, AdoptedTask] = {}  # the adopted tasks that are not restored yet
         self._assigned = trio.Event()
+        self.tasks_to_release: list[str] | None = None
+        """If this is set when the bridge closes, these tasks are removed, and the executor stays
+        open for the node's successor."""
         self._prepared: set[str] = set()  # any other task is from before a restart of the node
         self.health: HealthWatch = HealthWatch(executor, self._open_in_router)
         self.task_times: TaskTimesTable = TaskTimesTable(SystemClock())
@@ -515,6 +518,7 @@ async def open_bridge(
     ``post`` is called in the node's loop, never from within ``perform``. Raises ``InvalidArgument``
     for an executor that belongs to another node.
     """
+    bridge: ExecutorBridge | None = None
     with reserve_executor(executor):
         try:
             async with trio.open_nursery() as nursery:
@@ -526,6 +530,18 @@ async def open_bridge(
                 finally:
                     nursery.cancel_scope.cancel()
         finally:
-            if close_executor:
-                with trio.CancelScope(shield=True):
+            with trio.CancelScope(shield=True):
+                if bridge is not None and bridge.tasks_to_release is not None:
+                    await _release(executor, bridge.tasks_to_release)
+                elif close_executor:
                     await executor.aclose()
+
+
+async def _release(executor: Executor, task_ids: Iterable[str]) -> None:
+    for task_id in task_ids:
+        try:
+            with suppress(TaskGone):
+                await executor.terminate(task_id)
+            await executor.remove(task_id)
+        except Exception:
+            logger.exception("executor: the task %s cannot be removed", task_id)

@@ -126,6 +126,8 @@ class ForwardOnly:
         self._version, self._stamp = commit.version, commit.stamp
         for change in commit.changes:
             old, new = change.old, change.new
+            if change.kind == "swarm" and old is not None and new is not None:
+                self._stamp += new.clock_steps - old.clock_steps
             if change.kind != "task" or old is None or new is None:
                 continue
             if new.state < old.state or new.desired_state < old.desired_state:

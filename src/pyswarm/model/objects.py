@@ -674,6 +674,13 @@ class Swarm(Serializable):
     """The id and IPAM driver of each removed network whose subnets are still to be released."""
     is_forming: bool = attrs.field(default=False, metadata=since(4))
     """Whether too few replicas hold this new swarm yet, so that the leader refuses writes."""
+    resumed_at: float = attrs.field(default=0.0, metadata=since(5))
+    """When the swarm's time was last set from wall clocks. Leases and the memory of answered calls
+    count from no earlier than this, because those clocks may have been wrong."""
+    clock_steps: float = attrs.field(default=0.0, metadata=since(5))
+    """The sum of all corrections of the swarm's time while it ran, in seconds."""
+    clock_rewound: float = attrs.field(default=0.0, metadata=since(5))
+    """The seconds by which the swarm's time was set back in all. Fencing tokens include them."""
 
 
 @value

@@ -1,11 +1,10 @@
-"""Cluster time: the leader's clock, which never goes backwards.
+"""Cluster time: the clock that stamps objects, and by which the leader measures durations.
 
-A new leader starts its cluster time at the timestamp of the last entry or at the wall clock,
-whichever is later. From there it advances with the local monotonic clock. So a deadline never
-passes twice, even if a wall clock is set back or a new leader's clock is behind.
+Cluster time advances with the leader's monotonic clock. Every manager follows it with its own
+monotonic clock, and continues it when it becomes the leader, so wall clocks that differ or jump
+affect no duration. :mod:`pyswarm.node.timekeeping` keeps cluster time close to the real date.
 
-Schedules follow the wall clock, which may be behind cluster time, or be adjusted during a leader's
-term.
+Schedules follow the leader's wall clock instead.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.durations import LONG, Durations, Histogram
-from pyswarm.store import Change
+from pyswarm.store import Change, Store
 
 
 def earlier(one: float | None, other: float) -> float:
@@ -22,13 +21,41 @@ def earlier(one: float | None, other: float) -> float:
 
 
 class ClusterClock:
-    """Converts the node's monotonic clock to cluster time and back."""
+    """One manager's reading of cluster time. It converts the node's monotonic clock to cluster
+    time and back."""
 
-    __slots__ = ("_offset", "_wall_ahead")
+    __slots__ = ("_offset", "_steps", "_term", "_wall_ahead", "is_set")
 
     def __init__(self, stamp: float, wall: float, now: float) -> None:
-        self._offset = max(stamp, wall) - now
+        self._offset = stamp - now
+        self._steps = 0.0  # the value of ``Swarm.clock_steps`` that the offset includes
+        self._term = 0  # the term of the leader whose time this clock follows
+        self.is_set: bool = False
+        """False after a start, while the time since the last entry is unknown. The clock then runs
+        on from that entry's stamp, so it may be behind but is never ahead."""
         self.set_wall_clock(wall, now)
+
+    def follow(self, store: Store, term: int, now: float) -> None:
+        """Account for the entry of ``term`` that ``store`` has just applied."""
+        if store.has_swarm and (steps := store.swarm.clock_steps) != self._steps:
+            self._offset += steps - self._steps
+            self._steps = steps
+        # A leader of a later term may have been behind the time that this clock was set to.
+        if term > self._term or store.stamp - now > self._offset:
+            self._offset, self._term = store.stamp - now, max(term, self._term)
+
+    def set(self, time: float, steps: float, term: int, now: float) -> None:
+        """Take over the ``time`` of the leader of ``term``, whose swarm has these ``steps``."""
+        self._offset = time - steps + self._steps - now
+        self._term, self.is_set = term, True
+
+    def lead(self, store: Store, term: int, now: float) -> None:
+        """Become the source of cluster time for ``term``."""
+        self._offset, self._term = max(self._offset, store.stamp - now), term
+
+    def skip(self, seconds: float) -> None:
+        """Move forward by time that has passed while no manager ran."""
+        self._offset += seconds
 
     def set_wall_clock(self, wall: float, now: float) -> None:
         """Record the wall-clock time at monotonic ``now``."""

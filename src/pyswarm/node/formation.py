@@ -23,20 +23,34 @@ entry of the list founds the swarm without the peers that do not answer.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import attrs
 
 from pyswarm.errors import DuplicateIdentity, ForeignPeer, PeerUnreachable, SwarmError, WrongSecret
+from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.config import RecoveredLog
 from pyswarm.node.inputs import PeersFound
 from pyswarm.node.machine import NodeMachine
+from pyswarm.node.manager import Manager
 from pyswarm.node.voters import REPLICAS_FORMAT
+from pyswarm.raft import Configuration, EntryKind, latest_configuration
+from pyswarm.store import Reader, Store
+from pyswarm.store.entry import kinds_in
 
 FORGET_AFTER_S = 10.0
 """How long an address is still surveyed after it has left DNS. Name servers may disagree for a
 while, and the server that omits a replica may be out of date."""
+
+DATA_KINDS = ("resource", "service", "secret", "config", "volume")
+
+FOREIGN_HINT = (
+    "correct the peers; or give the replicas of the wrong swarm new state directories, and keep "
+    "the old ones, which may hold the only copy of that swarm's data"
+)
 
 
 @attrs.frozen
@@ -62,6 +76,30 @@ class PeerState:
     """The managers' join token. It is reported once all managers accept spare replicas."""
     has_removed_caller: bool = False
     """Whether a user has removed the asking node from this manager's swarm."""
+    leadership: str = ""
+    """The epoch, term and leader that a manager follows; "" if it has no leader."""
+    epoch: int = 0
+    commit_index: int = 0
+    root: str = ""
+    """The :func:`root_digest` of its swarm's root certificate."""
+    has_data: bool = True
+    """False only if the peer is sure that the application has stored nothing in its swarm."""
+    managers: int = 0
+    """The number of managers of its swarm, spares included."""
+    created_at: float = 0.0
+    """When its swarm was founded."""
+
+    @property
+    def has_leader(self) -> bool:
+        return self.is_leader or bool(self.leadership)
+
+    def outranks(self, other: PeerState) -> bool:
+        """Return whether ``other`` is in a different swarm, which should yield to this peer's. Only
+        a swarm without data yields: to one with data, or else to a larger or older one."""
+        if other.has_data or not self.swarm_id or other.swarm_id in ("", self.swarm_id):
+            return False
+        ours = self.has_data, self.managers, -self.created_at, self.swarm_id
+        return ours > (False, other.managers, -other.created_at, other.swarm_id)
 
 
 @attrs.frozen
@@ -99,7 +137,10 @@ class Wait:
 
 class Formation:
     """The formation protocol of a replica that has no state, for as long as it keeps one run id.
-    ``expect`` replicas are needed to found a swarm."""
+    ``expect`` replicas are needed to found a swarm.
+
+    If ``own`` has a swarm id, the replica has a disk that its swarm refuses. It then waits for a
+    leader of that swarm, and never founds another."""
 
     def __init__(self, own: PeerState, expect: int) -> None:
         self.own: PeerState = own
@@ -128,8 +169,13 @@ class Formation:
         check_unique(self.own, survey)
         states = states_of(survey)
         runs = {addr: peer.run for addr, peer in states.items()}
+        self._member_swarms = {
+            addr: peer.swarm_id for addr, peer in states.items() if peer.swarm_id
+        }
+        if self.own.swarm_id:
+            return self._rejoin(states)
+        states = _without_strays(states)
         members = {addr: peer.swarm_id for addr, peer in states.items() if peer.swarm_id}
-        self._member_swarms = members
         if len(set(members.values())) > 1:
             error = _foreign_peer_error("the peers belong to different swarms", members)
             self._runs_to_confirm = {addr: runs[addr] for addr in members}
@@ -149,6 +195,18 @@ class Formation:
         if self._is_confirmed(previous):
             return FoundSwarm()
         return Wait(_waiting_error("the peers to confirm that they have no state", ()))
+
+    def _rejoin(self, states: Mapping[str, PeerState]) -> Join | Wait:
+        for addr, peer in states.items():
+            if peer.is_leader and peer.swarm_id == self.own.swarm_id:
+                return Join((addr,), peer.manager_token or peer.token)
+        return Wait(
+            PeerUnreachable(
+                "this replica's disk is refused, so it waits for the others to elect a leader",
+                hint="start the other replicas; if they are lost, recover the quorum",
+                details={"peers": [addr for addr in self.own.peers if addr not in states]},
+            )
+        )
 
     def _is_confirmed(self, previous: dict[str, str]) -> bool:
         return self._runs_to_confirm == previous
@@ -187,17 +245,88 @@ def states_of(survey: Survey) -> dict[str, PeerState]:
     return {addr: peer for addr, peer in survey.items() if isinstance(peer, PeerState)}
 
 
-def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> PeerState:
-    """Return what a replica reports while its node runs. ``caller`` is the asking node's id."""
-    if machine.manager is None or not machine.store.has_swarm:
-        return own
-    swarm = machine.store.swarm
+def _without_strays(states: Mapping[str, PeerState]) -> dict[str, PeerState]:
+    """Leave out the peers whose swarm is about to yield to that of another peer."""
+    led = [peer for peer in states.values() if peer.has_leader]
+    return {
+        addr: peer for addr, peer in states.items() if not any(one.outranks(peer) for one in led)
+    }
+
+
+def has_data(view: Reader) -> bool:
+    """Return whether the application has stored anything that would be lost with this swarm. Locks
+    do not count, because a lock of a second swarm excludes nobody."""
+    return (
+        any(view.count(kind) for kind in DATA_KINDS)
+        or any(network.created_at > view.swarm.created_at for network in view.all("network"))
+        or not all(map(is_replica, view.nodes()))
+    )
+
+
+def stored_state(own: PeerState, store: Store, configuration: Configuration) -> PeerState:
+    """Return ``own`` with the facts by which two swarms decide which of them yields."""
     return attrs.evolve(
         own,
+        has_data=has_data(store),
+        managers=len(configuration.members),
+        created_at=store.swarm.created_at,
+    )
+
+
+def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> PeerState:
+    """Return what a replica reports while its node runs. ``caller`` is the asking node's id."""
+    manager = machine.manager
+    if manager is None or not manager.store.has_swarm or manager.replica.disk_refusal:
+        return own
+    swarm, replica = manager.store.swarm, manager.replica
+    state = stored_state(own, manager.store, replica.configuration)
+    return attrs.evolve(
+        state,
+        # An entry that this replica has stored but not applied may be an acknowledged write.
+        has_data=state.has_data or _has_unapplied_data(manager),
+        leadership=f"{replica.epoch} {replica.term} {replica.leader}" if replica.leader else "",
+        epoch=replica.epoch,
+        commit_index=replica.commit_index,
+        root=root_digest(swarm.root_ca.trusted[0]),
         token=swarm.root_ca.worker_token,
         manager_token=swarm.root_ca.manager_token if swarm.format >= REPLICAS_FORMAT else "",
         is_leader=machine.is_leader,
         has_removed_caller=any(revoked.node_id == caller for revoked in swarm.revoked),
+    )
+
+
+def root_digest(pem: bytes) -> str:
+    """Return a short name for a root certificate."""
+    return hashlib.sha256(pem.strip()).hexdigest()
+
+
+def _has_unapplied_data(manager: Manager) -> bool:
+    replica = manager.replica
+    entries = map(replica.entry, range(replica.applied_index + 1, replica.last_index + 1))
+    return manager.is_restoring or any(
+        entry.kind is EntryKind.NORMAL and set(kinds_in(entry.data)) & {*DATA_KINDS, "network"}
+        for entry in entries
+        if entry is not None
+    )
+
+
+def is_outdated(own: PeerState, log: RecoveredLog, survey: Survey) -> bool:
+    """Return whether a survey proves that the disk of a replica, which has not started yet, is an
+    old copy. Raft finds that out too, but too late for a sole voter, which elects itself at once.
+    Nothing can have been committed beyond the log of a sole voter. A disk is also outdated once
+    its node runs from another copy."""
+    peers = states_of(survey).values()
+    if any(peer.node_id == own.node_id and peer.has_leader for peer in peers):
+        return True
+    if latest_configuration(log.snapshot, log.entries).voters != (log.member_id,):
+        return False
+    last_index = max(
+        log.entries[-1].index if log.entries else 0, log.snapshot.index if log.snapshot else 0
+    )
+    return any(
+        (peer.swarm_id, peer.epoch) == (own.swarm_id, log.hard_state.epoch)
+        and peer.commit_index > last_index
+        for peer in peers
     )
 
 
@@ -212,7 +341,7 @@ def peers_found(own: PeerState, survey: Survey) -> PeersFound:
     replicas = [
         peer
         for peer in states_of(survey).values()
-        if peer.swarm_id == own.swarm_id and peer.node_id != own.node_id
+        if peer.swarm_id == own.swarm_id and peer.node_id not in ("", own.node_id)
     ]
     leader_addr = next((peer.addr for peer in replicas if peer.is_leader), "")
     return PeersFound(
@@ -239,9 +368,9 @@ def check_unique(own: PeerState, survey: Survey) -> None:
 def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     """Check the survey of a replica that has state; return an error about peers of another swarm.
 
-    The error is raised instead of returned if half of the peers or more belong to another swarm. A
-    single stray replica therefore cannot stop the other replicas. Also raises
-    ``DuplicateIdentity``.
+    The error is raised instead of returned if half of the peers or more belong to another swarm
+    that does not have to yield to this one. A single stray replica therefore cannot stop the other
+    replicas. Also raises ``DuplicateIdentity``.
     """
     check_unique(own, survey)
     states = states_of(survey).items()
@@ -253,7 +382,8 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     error = _foreign_peer_error(
         f"this replica belongs to swarm {own.swarm_id}, but peers do not", foreign
     )
-    if 2 * len(foreign) >= len(survey):
+    rivals = [addr for addr, peer in states if addr in foreign and not own.outranks(peer)]
+    if 2 * len(rivals) >= len(survey):
         raise error
     return error
 
@@ -313,7 +443,6 @@ def _foreign_peer_error(message: str, swarms: Mapping[str, str]) -> ForeignPeer:
     listed = ", ".join(f"{addr} is in swarm {swarm_id}" for addr, swarm_id in swarms.items())
     return ForeignPeer(
         f"{message}: {listed}",
-        hint="correct the peers; or give the replicas of the wrong swarm new state directories, "
-        "and keep the old ones, which may hold the only copy of that swarm's data",
+        hint=FOREIGN_HINT,
         details={"peers": list(swarms)},
     )

@@ -119,6 +119,14 @@ class PeersFound:
 
 
 @frozen
+class RefuseDisk:
+    """A survey has shown that this replica cannot go on with its disk, for this ``reason``. The
+    node stores that, and halts."""
+
+    reason: str
+
+
+@frozen
 class Stop:
     """Stop cleanly. The node stays a member, and its tasks end within their grace periods, unless
     ``keep_tasks`` keeps them running."""
@@ -137,6 +145,7 @@ NodeInput = (
     | FromExecutor
     | SessionBroken
     | PeersFound
+    | RefuseDisk
     | Stop
 )
 

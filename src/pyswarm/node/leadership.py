@@ -52,13 +52,17 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node import control, replacement, voters
 from pyswarm.node.admission import Admission
+from pyswarm.node.calls import Done
 from pyswarm.node.clock import ClusterClock, Timings, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
 from pyswarm.node.locks import LockTimers, check_fences, expire_lock
 from pyswarm.node.membership import (
+    ChangeProposer,
     RaftMembership,
     check_demotion,
+    demoted_voter,
+    is_demotion_confirmed,
     manager_addresses,
     node_of_member,
 )
@@ -75,7 +79,7 @@ from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
 from pyswarm.orchestrator.schedules import Schedules, run_due
-from pyswarm.raft import PromoteMember, Replica
+from pyswarm.raft import Probe, PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
@@ -122,13 +126,13 @@ class Leadership:
         rng: Rng,
         *,
         now: float,
-        wall: float,
+        clock: ClusterClock,
         times: Timings,
         lock_timers: LockTimers | None = None,
     ) -> None:
         self.term: int = replica.term
         self._times = times
-        self.clock: ClusterClock = ClusterClock(store.stamp, wall, now)
+        self.clock: ClusterClock = clock
         self._config = config
         self._replica = replica
         self._store = store
@@ -142,9 +146,14 @@ class Leadership:
         )
         self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
+        self._solitary: Work | None = None
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
         self._membership_index: int | None = None
+        self._role_changes, self._vote_changes = ChangeProposer(replica), ChangeProposer(replica)
+        self._stalls = voters.StallDetector()
+        self._demotions: deque[tuple[Request, Done, Probe]] = deque()
+        """The requests that wait for the remaining voters to answer."""
         self._supervisor = ReconcilerSupervisor(
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
@@ -152,10 +161,10 @@ class Leadership:
         # After a reconciler's deadline led to an empty turn, deadlines are ignored for one tick.
         self._quiet_until = float("-inf")
         self._review_at = float("-inf")  # the earliest time of the next `_review_replicas`
-        self._now = self._started_at = now
+        self._now = self._started_at = self._turn_began_at = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
-        self._lock_timers.sync_with_store(store, now)
+        self._lock_timers.sync_with_store(store, now, clock.at(now) if clock.is_set else None)
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
         self._built_in_this_step = False
@@ -216,8 +225,9 @@ class Leadership:
 
     # -- work -------------------------------------------------------------------------------
 
-    def submit(self, request: Request, done: Callable[[Any, SwarmError | None], None]) -> None:
-        """Queue a request for the next turn. ``done`` is called with its outcome."""
+    def submit(self, request: Request, done: Done, *, is_confirmed: bool = False) -> None:
+        """Queue a request for the next turn. ``done`` is called with its outcome. The demotion of a
+        voter first waits until the other voters have confirmed that they work."""
         if len(self._queue) >= QUEUE_MAX:
             done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
             return
@@ -233,6 +243,9 @@ class Leadership:
                 self._succession.check(body)
             if may_change_managers:
                 check_demotion(self._store, body, self._replica)
+                if not is_confirmed and demoted_voter(self._store, body, self._replica):
+                    self._demotions.append((request, done, self._replica.probe_members()))
+                    return
                 replaced = replacement.predecessors(
                     self._store, request, self._replica, self._config
                 )
@@ -243,10 +256,7 @@ class Leadership:
             done(None, error)
             return
         except SwarmError as error:
-            # An earlier attempt may have been applied, or may still arrive, so the rejection goes
-            # through a turn, which reads and writes the request's record.
-            refuse = partial(_refuse, error)
-            self._queue.append(Work(refuse, done, request.id, call_id=request.call_id))
+            self._reject(request, done, error)
             return
         run: Any = control.run_batch_in_slices if isinstance(body, Together) else control.run
         if replaced:
@@ -269,6 +279,22 @@ class Leadership:
             )
         )
 
+    def _reject(self, request: Request, done: Done, error: SwarmError) -> None:
+        # An earlier attempt may have been applied, or may still arrive, so the rejection goes
+        # through a turn, which reads and writes the request's record.
+        self._queue.append(Work(partial(_refuse, error), done, request.id, call_id=request.call_id))
+
+    def _submit_confirmed_demotions(self) -> None:
+        while self._demotions:
+            request, done, probe = self._demotions[0]
+            try:
+                if not is_demotion_confirmed(self._store, request.body, self._replica, probe):
+                    return
+                self.submit(request, done, is_confirmed=True)
+            except SwarmError as error:
+                self._reject(request, done, error)
+            self._demotions.popleft()
+
     def _run_replacing(
         self, replaced: list[Node], tx: Transaction, body: Any, context: Context
     ) -> Any:
@@ -287,6 +313,10 @@ class Leadership:
             Work(lambda tx: control.run(tx, body, self._context), done or _ignore_outcome)
         )
 
+    def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
+        """Queue the leader's own write as the next turn, which no other work will share."""
+        self._solitary = Work(run, done)
+
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
         committed."""
@@ -294,7 +324,8 @@ class Leadership:
         dispatcher, node_id = self.dispatcher, identity.node_id
         known = self._store.node(node_id)
         rejoin = self._rejoin_request(identity, body) if known is None else None
-        if not dispatcher.admits(known if rejoin is None else Node(node_id), node_id, addr, now):
+        node = known if rejoin is None else Node(node_id)
+        if not dispatcher.admits(node, node_id, addr, now, is_first=not body.session):
             return
         if rejoin is not None:
             self._out.observe("replica.rejoined", replica=node_id)
@@ -338,6 +369,8 @@ class Leadership:
     def work(self, now: float) -> None:
         """Open the next turn if there is something to decide and no entry is in flight."""
         self._now = now
+        if self._demotions:
+            self._submit_confirmed_demotions()
         if self._turn is not None:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
@@ -380,9 +413,9 @@ class Leadership:
         deciding = self._deciding
         if deciding is None:
             cluster_now = self.clock.at(now)
-            if not (self._queue or self._is_due(cluster_now)):
+            if not (self._queue or self._solitary or self._is_due(cluster_now)):
                 return False
-            works = self._take_work()
+            works, self._turn_began_at = self._take_work(), now
             deciding = _PendingDecision(works, self._decide(works, cluster_now))
         self._deciding = None
         try:
@@ -432,6 +465,9 @@ class Leadership:
 
     def _take_work(self) -> list[Work]:
         """Take the waiting work that fits in one turn, and the agents' reports."""
+        if (solitary := self._solitary) is not None:
+            self._solitary = None
+            return [solitary]
         works: list[Work] = []
         size = 0
         while self._queue and len(works) < TURN_CHANGES_MAX // 4:
@@ -489,7 +525,7 @@ class Leadership:
         assert turn is not None and turn.tx.version == commit.version
         if self.dispatcher is None and self._store.has_swarm:
             self._start_components(now)
-        self._times.transactions.add(max(self.clock.at(now) - commit.stamp, 0.0))
+        self._times.transactions.add(now - self._turn_began_at)
         if concerns_reconcilers(commit.changes):  # otherwise no node is affected either
             self._note_changes(commit.changes)
             if self.dispatcher is not None:
@@ -514,7 +550,11 @@ class Leadership:
             elif change.kind == "swarm" and change.new is not None and self.dispatcher:
                 period = heartbeat_period(change.new.spec.heartbeat_period)
                 self.dispatcher.set_period(period)
-                if self._succession.update():  # the scheduler must stop, or may start, placing
+                # A step of the clock moves all deadlines. With other plug-ins, the scheduler must
+                # stop placing tasks, or may start to.
+                has_stepped = change.old and change.old.clock_steps != change.new.clock_steps
+                if self._succession.update() or has_stepped:
+                    self._quiet_until = float("-inf")
                     self._supervisor.start(self.clock.at(self._now))
 
     def _answer(self, turn: Turn) -> None:
@@ -542,17 +582,16 @@ class Leadership:
                 Work(lambda tx: members.write(tx, configuration), _ignore_outcome)
             )
             return False
-        caught_up = self._replica.caught_up()
-        for change in self.members.changes(self._store, configuration, caught_up):
-            with suppress(SwarmError):
-                self._membership_index = self._replica.propose_membership(change)
-                return True
-        return False
+        changes = self.members.changes(self._store, configuration, self._replica.caught_up())
+        if (proposed := self._role_changes.propose_first(changes)) is not None:
+            _, self._membership_index = proposed
+        return proposed is not None
 
     def _review_replicas(self) -> bool:
         """Apply the rules of :mod:`~pyswarm.node.voters`, at most once in a tick. Return whether a
-        membership change was proposed."""
-        if self._now < self._review_at or self.members is None:
+        membership change or a leadership transfer has begun."""
+        is_due = self._now >= self._review_at or self._vote_changes.probe is not None
+        if not is_due or self.members is None:
             return False
         tick_s, store, replica = self._config.tick_s, self._store, self._replica
         self._review_at = self._now + tick_s
@@ -566,18 +605,23 @@ class Leadership:
             and node.should_be_manager
         }
         cluster_now, led_s = self.clock.at(self._now), self._now - self._started_at
-        states = voters.member_states(replica, nodes, cluster_now, led_s=led_s, tick_s=tick_s)
-        for change in voters.vote_changes(states, cluster_now):
-            with suppress(SwarmError):
-                self._membership_index = replica.propose_membership(change)
-                if isinstance(change, PromoteMember):
-                    self._out.observe("voter.added", replica=nodes[change.id].id)
-                else:
-                    self._out.observe("voter.removed", replica=nodes[change.id].id)
+        states = voters.member_states(
+            replica, nodes, cluster_now, led_s=led_s, tick_s=tick_s, stalls=self._stalls
+        )
+        if proposed := self._vote_changes.propose_first(voters.vote_changes(states, cluster_now)):
+            change, self._membership_index = proposed
+            if isinstance(change, PromoteMember):
+                self._out.observe("voter.added", replica=nodes[change.id].id)
+            else:
+                self._out.observe("voter.removed", replica=nodes[change.id].id)
+            return True
+        if any(state.is_leader and state.is_stalled for state in states):
+            with suppress(SwarmError):  # the next leader will move this replica's vote
+                replica.transfer_leadership()
                 return True
         if store.swarm.is_forming and voters.has_enough_replicas(states):
             self._queue.appendleft(Work(_end_forming, _ignore_outcome))
-        for node in voters.dead_replicas(states, cluster_now):
+        for node in voters.dead_replicas(states, cluster_now, store.swarm.resumed_at):
             self._out.observe("replica.removed", replica=node.id)
             self._queue.appendleft(Work(partial(drop_replica, node=node), _ignore_outcome))
         return False
@@ -627,8 +671,12 @@ class Leadership:
                 answer.work.done(None, error)
         deciding, self._deciding = self._deciding, None
         queue, self._queue = self._queue, deque()
+        if self._solitary is not None:
+            queue.append(self._solitary)
         for work in (*(deciding.works if deciding is not None else ()), *queue):
             work.done(None, Unavailable(reason, outcome="not_applied"))
+        while self._demotions:
+            self._demotions.popleft()[1](None, Unavailable(reason, outcome="not_applied"))
 
     # -- creating the swarm -----------------------------------------------------------------
 

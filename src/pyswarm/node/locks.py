@@ -150,7 +150,8 @@ def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
     # The version makes the token increase from turn to turn. Cluster time, in microseconds, keeps
     # it increasing after a restore from a backup, which lowers the version. Further grants in the
     # same turn increment the token.
-    token = int(tx.now * 1_000_000) + tx.version
+    rewound = tx.swarm.clock_rewound if tx.has_swarm else 0.0
+    token = int((tx.now + rewound) * 1_000_000) + tx.version
     return replace(lock, token=max([token, *(other_lock.token + 1 for other_lock in earlier)]))
 
 
@@ -186,13 +187,19 @@ class LockTimers:
             else:
                 self._deadlines.pop(old.id, None)
 
-    def sync_with_store(self, view: Reader, now: float) -> None:
-        """Give a full ``ttl`` to the objects that came from a snapshot, whose age is unknown."""
+    def sync_with_store(self, view: Reader, now: float, cluster_now: float | None = None) -> None:
+        """Prepare the timers for leading. A renewal that this manager applied late, as after a
+        restart, counts from its stamp. If ``cluster_now`` is not known, it gets a full ``ttl``."""
         self._deadlines = {
             id: timer for id, timer in self._deadlines.items() if view.get("lock", id)
         }
         for lock in view.all("lock"):
             self._start(lock, now)
+            if cluster_now is not None:
+                age = cluster_now - max(lock.updated_at, view.swarm.resumed_at)
+                deadline = min(self._deadlines[lock.id][1], now + lock.ttl - age)
+                self._deadlines[lock.id] = lock.renewals, deadline
+                self._earliest = min(self._earliest, deadline)
 
     def _start(self, lock: Lock, now: float) -> None:
         known = self._deadlines.get(lock.id)

@@ -66,6 +66,7 @@ from pyswarm.node.inputs import (
     NodeInput,
     PeersFound,
     Persisted,
+    RefuseDisk,
     SessionBroken,
     SnapshotSaved,
     Stop,
@@ -80,6 +81,8 @@ from pyswarm.node.messages import (
     JoinReply,
     JoinRequest,
     LeaveNotice,
+    ManagerCheck,
+    ManagerReport,
     RaftPacket,
     StopNotice,
 )
@@ -157,6 +160,11 @@ class NodeMachine:
         return self.manager is not None and self.manager.leadership is not None
 
     @property
+    def disk_refusal(self) -> str:
+        """Why this manager's disk must not be used again, or "". The node halts if it is set."""
+        return "" if self.manager is None else self.manager.replica.disk_refusal
+
+    @property
     def managers(self) -> tuple[ManagerAddress, ...]:
         """The managers this node knows of."""
         return self._managers
@@ -217,6 +225,9 @@ class NodeMachine:
                     for peer in managers:
                         self.manager.update_address(peer)
                 self._step_agent(ManagersKnown(managers, leader_addr))
+            case RefuseDisk(reason):
+                if self.manager is not None:
+                    self.manager.replica.refuse_disk(reason)
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 
@@ -276,6 +287,9 @@ class NodeMachine:
                 self._from_agent(identity, addr, message)
             case ForwardRequest(number, request):
                 self._serve_forwarded(identity, addr, number, request)
+            case ManagerCheck() | ManagerReport():
+                if identity.role is Role.MANAGER and self.manager is not None:
+                    self.manager.receive_check(peer, message, self._now)
             case AttachmentRequest(number, attachments):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
                 # A node may only attach its own containers.
@@ -639,6 +653,8 @@ class NodeMachine:
             self.manager.close()
         self._forwarder.close()
         self.halted = True
+        if error is not None:
+            self._out.observe("node.failed", "critical", error=str(error))
         self._out.add(Halted(reason, error))
 
 

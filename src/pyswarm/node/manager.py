@@ -15,18 +15,20 @@ from copy import copy
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.errors import ResourceExhausted, SwarmError, Unavailable
+from pyswarm.errors import ForeignPeer, ResourceExhausted, SwarmError, Unavailable
 from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.session import ManagerAddress
-from pyswarm.node.clock import Timings
+from pyswarm.node.checks import CHECKS_FORMAT, ManagerChecks
+from pyswarm.node.clock import ClusterClock, Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
+from pyswarm.node.divergence import DIVERGED, diverged_error
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import member_context, node_of_member
-from pyswarm.node.messages import RaftPacket
+from pyswarm.node.messages import ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.notices import CommitNotices
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
@@ -44,6 +46,7 @@ from pyswarm.raft import (
     Replica,
 )
 from pyswarm.raft.log import NORMAL
+from pyswarm.raft.message import Started
 from pyswarm.raft.role import LEADER
 from pyswarm.store import Store
 
@@ -62,6 +65,9 @@ NO_LEADER = (
     "The swarm does not have a leader. It's possible that too few managers are online. "
     "Make sure more than half of the managers are online."
 )
+
+STRAY = "stray"
+"""The refusal that is stored on the disk of a replica whose swarm yields to another."""
 
 REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
 MANAGER_COUNT_KEY = "managers"
@@ -127,6 +133,9 @@ class Manager:
         )
         self.times: Timings = Timings()
         self._lock_timers = LockTimers()
+        self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
+        self.clock.follow(self.store, log.snapshot.term if log.snapshot else 0, now)
+        self.checks: ManagerChecks = ManagerChecks(self.replica, self.clock, out, config.tick_s)
         self._wrap_keys()
         if len(self.replica.configuration.voters) == 1:
             self.replica.campaign()
@@ -171,6 +180,20 @@ class Manager:
             self.confirmed_at = self._now + self._wall_offset
         if self.replica.leader == message.from_:
             self._leader_heard_at = self._now
+        if type(message) is Started:
+            self.checks.check_now(self._now)
+
+    def receive_check(
+        self, peer: ManagerAddress, message: ManagerCheck | ManagerReport, now: float
+    ) -> None:
+        """Process a check from the current leader, or a member's answer to one."""
+        if message.term != self.replica.term:
+            return
+        if isinstance(message, ManagerReport):
+            if (member_id := self.member_id_of(peer.node_id)) is not None:
+                self.checks.on_report(member_id, message, now)
+        elif (leader := self.leader) is not None and leader.node_id == peer.node_id:
+            self.checks.on_check(peer, message, now)
 
     def update_address(self, peer: ManagerAddress) -> None:
         """Use this address for a member, until the log or a message provides another address."""
@@ -183,8 +206,7 @@ class Manager:
         """Record the wall-clock time at monotonic ``now``."""
         self._wall_offset = wall - now
         self._woken_at = now
-        if self.leadership is not None:
-            self.leadership.clock.set_wall_clock(wall, now)
+        self.clock.set_wall_clock(wall, now)
 
     def skip_idle_ticks(self, now: float) -> None:
         """Fast-forward the replica's clock over the elapsed ticks in which it had nothing to do.
@@ -239,6 +261,8 @@ class Manager:
         at = self._next_tick + idle_ticks * tick_s
         if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest
+        if self.checks.due_at < at:
+            at = self.checks.due_at
         if self._reads:
             at = min(at, next(iter(self._reads.values())).deadline)
         if (retry_at := self._pipeline.retry_at) is not None:
@@ -299,6 +323,8 @@ class Manager:
             if ready.messages:
                 self._send(ready.messages)
             for id in ready.lost_disks:
+                if id == replica.id:
+                    continue  # the node reports that when it halts
                 self.out.observe("peer.disk-lost", "warning", error=str(DiskLost(id, is_copy=True)))
             if self._pipeline.is_clear(ready):
                 if ready.messages_after_sync:
@@ -344,11 +370,10 @@ class Manager:
         return self._member_addresses
 
     @property
-    def disk_lost_error(self) -> DiskLost | None:
-        """The error with which this member must stop if its log is an outdated copy, or None."""
-        if not self.replica.has_outdated_disk:
-            return None
-        return DiskLost(self.replica.id, is_copy=True, hint=REJOIN_HINT)
+    def disk_lost_error(self) -> SwarmError | None:
+        """The error with which this member must stop if its disk is refused, or None."""
+        refusal = self.replica.disk_refusal
+        return refusal_error(self.replica.id, refusal) if refusal else None
 
     @property
     def is_restoring(self) -> bool:
@@ -375,6 +400,7 @@ class Manager:
             if (store := self._restorer.step()) is None:
                 return
             self.store, self._restorer = store, None
+            self.clock.follow(store, ready.restore.term, self._now)
             self.out.add(Published(None, restored=True))
             self._wrap_keys()
         count = _slice_length(ready.committed)
@@ -406,6 +432,7 @@ class Manager:
         tx = leadership.transaction_for(entry.index, entry.term) if leadership is not None else None
         if leadership is not None and tx is not None and self._still_leads():
             commit = self.store.install(tx)
+            self.clock.follow(self.store, entry.term, self._now)
             self.out.add(Published(commit))
             leadership.on_commit(commit, self._now)
             self.notices.on_commit(self._now)
@@ -416,6 +443,7 @@ class Manager:
                         self.expedite(new.node_id)
         else:
             commit = self.store.apply(entry.index, entry.data)
+            self.clock.follow(self.store, entry.term, self._now)
             self.out.add(Published(commit))
         self._lock_timers.on_commit(commit.changes, self._now)
 
@@ -454,7 +482,12 @@ class Manager:
             self._begin_leadership()
 
     def _begin_leadership(self) -> None:
-        term = self.replica.term
+        term, store, clock = self.replica.term, self.store, self.clock
+        clock.lead(store, term, self._now)
+        if not store.has_swarm or store.swarm.format < CHECKS_FORMAT:
+            # No other manager's clock can be consulted.
+            clock.skip(max(self._now + self._wall_offset - clock.at(self._now), 0.0))
+            clock.is_set = not store.has_swarm
         self.leadership = Leadership(
             self.config,
             self.replica,
@@ -462,10 +495,11 @@ class Manager:
             self.out,
             self._rng.child(f"office {term}"),  # seeded runs depend on this name
             now=self._now,
-            wall=self._now + self._wall_offset,
+            clock=clock,
             times=self.times,
             lock_timers=self._lock_timers,
         )
+        self.checks.begin_leading(self.leadership, store, self._now)
         self.has_changed = True
         self.out.observe("leader.elected", term=term)
 
@@ -475,6 +509,7 @@ class Manager:
         if leadership is not None:
             self.has_changed = True
             self.out.observe("leader.resigned", term=leadership.term, reason=reason)
+            self.checks.end_leading()
             leadership.close(reason)
 
     def work(self, now: float) -> None:
@@ -483,6 +518,8 @@ class Manager:
         self._now = now
         if self._new_read is not None:
             self._begin_read(self._new_read)
+        if now >= self.checks.due_at:
+            self.checks.work(self.store, self._addresses_by_member(), now)
         if self._unapplied:
             self._apply_slice()
             return
@@ -594,6 +631,15 @@ class Manager:
         for number in list(self._reads):
             self._end_read(number, Unavailable("the node is stopping"))
         assert not self._reads
+
+
+def refusal_error(member_id: int, refusal: str) -> SwarmError:
+    """Return the error of a manager whose disk is refused for this reason."""
+    if refusal == DIVERGED:
+        return diverged_error("demote and remove the node, and join it again from a new directory")
+    if refusal == STRAY:
+        return ForeignPeer("this replica's swarm has no data, and yields to that of its peers")
+    return DiskLost(member_id, is_copy=True, hint=REJOIN_HINT)
 
 
 def _slice_length(entries: tuple[Entry, ...]) -> int:

@@ -16,9 +16,11 @@ at a time:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
+from typing import TypeVar
 
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.machine import Reason
 from pyswarm.model import ManagerStatus, Node, NodeState, Role, replace
 from pyswarm.model.formats import FORMAT, format_of
@@ -33,12 +35,15 @@ from pyswarm.raft import (
     Configuration,
     Member,
     MembershipChange,
+    Probe,
     PromoteMember,
     RemoveMember,
     Replica,
     UpdateMember,
 )
 from pyswarm.store import Change, Reader, Transaction
+
+C = TypeVar("C", bound=MembershipChange)
 
 LEFT_OUT_MESSAGE = "the swarm was recreated without this manager"
 """The status message of a manager that ``force_new_cluster`` left out, until it returns as a
@@ -214,27 +219,64 @@ class RaftMembership:
                 tx.update(lost, Reason("new-cluster"))
 
 
-def check_demotion(view: Reader, body: object, replica: Replica) -> None:
-    """Refuse a demotion that would lose the quorum.
+class ChangeProposer:
+    """Proposes membership changes, each once the voters that it leaves have answered a probe."""
 
-    Only the leader's replica knows which members can be reached, and that may soon change. So the
-    check runs before the request is queued, and stores no request record. Raises
-    ``FailedPrecondition``.
-    """
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.probe: Probe | None = None
+        """The probe whose answers a change is waiting for."""
+
+    def propose_first(self, changes: Iterable[C]) -> tuple[C, int] | None:
+        """Propose the first of ``changes`` that is safe, and return it with its index. Return None
+        if there is none, or if that is not known yet."""
+        for change in changes:
+            self.probe = self.probe or self._replica.probe_members()
+            with suppress(SwarmError):
+                if not self._replica.is_confirmed(change, self.probe):
+                    return None
+                index, self.probe = self._replica.propose_membership(change), None
+                return change, index
+        self.probe = None
+        return None
+
+
+def demoted_voter(view: Reader, body: object, replica: Replica) -> int | None:
+    """Return the member id of the voter that a request demotes, unless it is the last one."""
     if not isinstance(body, UpdateNode) or body.spec.desired_role is Role.MANAGER:
-        return
+        return None
     node = view.node(body.node_id)
     if node is None or node.manager is None or not node.should_be_manager:
         # A node that has left is removed from the group anyway, once that is safe for the quorum.
-        return
-    member_id, configuration = node.manager.member_id, replica.configuration
-    if all(voter == member_id for voter in configuration.voters):
-        return
-    if not configuration.keeps_quorum_without(member_id, replica.active_members()):
-        raise FailedPrecondition(
-            "can't remove member from the raft: this would result in a loss of quorum",
-            hint="bring another manager back first, or demote one that is lost",
-        )
+        return None
+    member_id, voters = node.manager.member_id, replica.configuration.voters
+    return member_id if member_id in voters and len(voters) > 1 else None
+
+
+def is_demotion_confirmed(view: Reader, body: object, replica: Replica, probe: Probe) -> bool:
+    """Return True once it is known that a request keeps the quorum. Raises ``FailedPrecondition``
+    if it is a demotion that would lose it."""
+    if (member_id := demoted_voter(view, body, replica)) is None:
+        return True
+    try:
+        return replica.is_confirmed(RemoveMember(member_id), probe)
+    except FailedPrecondition:
+        raise _quorum_error() from None
+
+
+def check_demotion(view: Reader, body: object, replica: Replica) -> None:
+    """Raise ``FailedPrecondition`` for a demotion that leaves too few voters that were recently
+    heard from. Only the leader's replica knows those, so this runs before the request is queued."""
+    member_id, active = demoted_voter(view, body, replica), replica.active_members()
+    if member_id is not None and not replica.configuration.keeps_quorum_without(member_id, active):
+        raise _quorum_error()
+
+
+def _quorum_error() -> FailedPrecondition:
+    return FailedPrecondition(
+        "can't remove member from the raft: this would result in a loss of quorum",
+        hint="bring another manager back first, or demote one that is lost",
+    )
 
 
 def _concerns_membership(old: Node | None, new: Node | None) -> bool:

@@ -54,6 +54,39 @@ class StopNotice:
     number: int
 
 
+@value
+@frozen(weakref_slot=False)
+class ManagerCheck:
+    """The leader's request to compare clocks and states; see :mod:`pyswarm.node.checks`.
+
+    ``sent_at`` is the leader's monotonic time, and ``time`` is cluster time, or 0.0 while it is not
+    known. ``comparison`` numbers the comparisons of the state in this term from 1; the current one
+    is about ``version``, and ``verdict`` is the majority's digest once that is known.
+    """
+
+    term: int
+    sent_at: float
+    time: float
+    clock_steps: float
+    format: int
+    comparison: int
+    version: int
+    verdict: str
+
+
+@value
+@frozen(weakref_slot=False)
+class ManagerReport:
+    """A member's answer to a ``ManagerCheck``, with its wall clock and, once computed, its
+    digest."""
+
+    term: int
+    sent_at: float
+    wall: float
+    comparison: int
+    digest: str
+
+
 @frozen
 class ForwardReply:
     """The leader's answer to the message with this ``number``, such as a ``ForwardRequest``."""

@@ -5,7 +5,8 @@ Every replica is a manager with a copy of the state. ``managers`` of them vote, 
 (:mod:`pyswarm.model.replicas`). An *elastic* replica is one that may leave permanently. The leader
 applies these rules, one membership change at a time:
 
-1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
+1. A voter that has failed gives its vote to a spare. It has failed if it is silent, or if it
+   answers but stores no entries, as with a full disk. If it recovers, it is a spare itself, so a
    replica that keeps failing moves no further votes.
 2. A spare that has caught up is promoted while too few voters remain, not counting voters that have
    failed or are stopping.
@@ -27,12 +28,13 @@ import attrs
 
 from pyswarm.model import Node, NodeState
 from pyswarm.model.replicas import ReplicaPolicy, has_stopped, replica_policy
-from pyswarm.raft import DemoteMember, PromoteMember, Replica
+from pyswarm.raft import DemoteMember, PromoteMember, Replica, Status
 
 REPLICAS_FORMAT = 4  # the first format in which a leader lets replicas stay without a vote
 
 REPLACE_AFTER_S = 5.0
-"""A voter that is silent for this long has failed. A restart or a pause is usually shorter."""
+"""A voter that is silent or stores nothing for this long has failed. A restart or a pause is
+usually shorter."""
 
 HAND_OVER_VOTE_S = 4.0
 """How long a stopping replica waits to hand over its vote; container platforms allow a process at
@@ -72,6 +74,8 @@ class MemberState:
     member's node."""
     is_caught_up: bool = True
     silent_s: float = 0.0
+    is_stalled: bool = False
+    """Whether the member answers, but has stored none of the entries that it lacks for too long."""
 
     @property
     def policy(self) -> ReplicaPolicy | None:
@@ -79,9 +83,9 @@ class MemberState:
 
     @property
     def has_failed(self) -> bool:
-        """Whether this is a replica that is not expected to answer soon."""
+        """Whether this is a replica that is not expected to work again soon."""
         is_gone = has_stopped(self.node) or self.silent_s >= REPLACE_AFTER_S
-        return self.policy is not None and not self.is_active and is_gone
+        return self.policy is not None and ((is_gone and not self.is_active) or self.is_stalled)
 
     def is_leaving(self, now: float) -> bool:
         """Return whether this is a replica that is waiting to hand over its vote. A replica that
@@ -93,32 +97,60 @@ class MemberState:
         return self.policy is not None and self.is_active and is_recent
 
 
+class StallDetector:
+    """Finds the members whose disks accept no entries, whether they fail, are full or hang."""
+
+    def __init__(self) -> None:
+        self._stuck: dict[int, tuple[int, float]] = {}  # member id → stored index, since when
+
+    def stalled(self, status: Status, now: float) -> list[int]:
+        """Return the members that have lacked entries without any progress for too long."""
+        stored = {follower.id: follower.match for follower in status.followers}
+        stored[status.id] = status.stable_index
+        self._stuck = {
+            id: self._stuck[id] if id in self._stuck and self._stuck[id][0] == at else (at, now)
+            for id, at in stored.items()
+            if at < status.commit_index
+        }
+        return [id for id, (_, since) in self._stuck.items() if now - since >= REPLACE_AFTER_S]
+
+
 def member_states(
-    replica: Replica, nodes: Mapping[int, Node], now: float, *, led_s: float, tick_s: float
+    replica: Replica,
+    nodes: Mapping[int, Node],
+    now: float,
+    *,
+    led_s: float,
+    tick_s: float,
+    stalls: StallDetector | None = None,
 ) -> list[MemberState]:
     """Return the states of the members whose ``nodes`` are given by member id, as seen at the
     cluster time ``now`` by a leader that has led for ``led_s`` seconds."""
     status, active = replica.status(), replica.active_members()
     followers = {follower.id: follower for follower in status.followers}
     latest = max((node.version for node in nodes.values()), default=0)
+    stalled = stalls.stalled(status, led_s) if stalls is not None else []
     states = []
     for id, node in nodes.items():
         follower = followers.get(id)
         if follower is None:
-            states.append(MemberState(id, node, id in status.configuration.voters, is_leader=True))
+            is_voter = id in status.configuration.voters
+            states.append(MemberState(id, node, is_voter, is_leader=True, is_stalled=id in stalled))
             continue
         ticks = follower.heard_ticks_ago
         is_responsive = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
+        is_stalled = id in stalled and id in active
         states.append(
             MemberState(
                 id,
                 node,
                 follower.voter,
                 is_active=id in active,
-                is_current=is_responsive and follower.match >= latest,
+                is_current=is_responsive and follower.match >= latest and not is_stalled,
                 is_caught_up=follower.caught_up,
                 # A member that has never answered may have been added only a moment ago.
                 silent_s=min(led_s, now - node.updated_at) if ticks is None else ticks * tick_s,
+                is_stalled=is_stalled,
             )
         )
     return states
@@ -166,7 +198,9 @@ def _members_to_change(members: Sequence[MemberState], now: float) -> Iterator[M
         if elastic:
             # Demote unresponsive voters first, so that they never end up with half of the votes.
             yield from (
-                voter for voter in voters if voter.policy is not None and not voter.is_active
+                voter
+                for voter in voters
+                if voter.policy is not None and (voter.is_stalled or not voter.is_active)
             )
             yield from elastic
     if len(staying) > wanted:
@@ -177,19 +211,24 @@ def _members_to_change(members: Sequence[MemberState], now: float) -> Iterator[M
 
 
 def _is_spare(member: MemberState) -> bool:
-    return member.is_active and member.is_caught_up and may_vote(member.node)
+    is_working = member.is_active and member.is_caught_up and not member.is_stalled
+    return is_working and may_vote(member.node)
 
 
-def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
-    """Return the elastic replicas that have been down for too long."""
+def dead_replicas(
+    members: Iterable[MemberState], now: float, resumed_at: float = 0.0
+) -> list[Node]:
+    """Return the elastic replicas that have been down for too long, not counting the time before
+    ``Swarm.resumed_at``."""
     dead = []
     for member in members:
         node, policy = member.node, member.policy
-        if member.has_failed and policy is not None and policy.is_elastic:
+        if member.has_failed and not member.is_active and policy is not None and policy.is_elastic:
             # The store keeps the time at which the node went down, so it survives changes of
             # leader. The leader may change with every deployment.
             is_down = node.state is NodeState.DOWN and has_stopped(node)
-            if (now - node.down_at if is_down else member.silent_s) >= policy.remove_after_s:
+            down_s = now - max(node.down_at, resumed_at) if is_down else member.silent_s
+            if down_s >= policy.remove_after_s:
                 dead.append(node)
     return dead
 

@@ -78,6 +78,9 @@ CODES: dict[str, str] = {
     # failures of the reconcilers
     "set-aside": "the service is set aside, because reconciling it failed: {0}",
     "resumed": "the service can be reconciled again",
+    # cluster time
+    "clock-resumed": "the swarm took the time from the clocks of its managers",
+    "clock-step": "the time was corrected by {0} s, to match the clocks of most managers",
     # locks
     "lock-granted": "the lock was granted",
     "lock-awaited": "the caller waits for the lock, behind {0} in the queue",

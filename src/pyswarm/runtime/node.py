@@ -39,7 +39,7 @@ from pyswarm.env import Clock, Entropy, Rng, system_entropy
 from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
-from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
+from pyswarm.ioutil.clock import LagMonitor, SystemClock, lease_clock, simulated_clock
 from pyswarm.ioutil.concurrency import BurstHint, ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
@@ -137,6 +137,7 @@ class RunningNode:
     ) -> None:
         self.machine = machine
         self.clock = clock
+        self._elapsed = lease_clock()  # unlike the monotonic clock, it includes time in suspend
         self.entropy = entropy
         name = machine.config.description.hostname
         self.observer: Observer = (
@@ -144,6 +145,12 @@ class RunningNode:
         )
         self.halted: Halted | None = None
         self.lag_s: float = 0.0
+        self.peer_problem: str = ""
+        """The description of a second swarm behind this replica's name, or ""."""
+        self.passes_executor_on: bool = False
+        """Whether the executor stays open for another node if this node's disk is refused."""
+        self.ended: trio.Event = trio.Event()
+        """Set once the node has halted and has released its address and its executor."""
         config = machine.config
         ticks = (config.raft or RaftConfig(id=1)).election_timeout_ticks
         self._lag = LagMonitor(
@@ -290,16 +297,15 @@ class RunningNode:
 
     async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        # Unlike the monotonic clock, this includes the time in suspend.
-        started = self.clock.realtime()
+        started = self._elapsed()
         remaining, retries, is_in_doubt = timeout_s, 0, False
         while True:
             is_sent, term = False, self._committed_term()
             try:
-                if is_in_doubt and self.clock.realtime() - started > RECORD_RETENTION_MIN_S:
+                if is_in_doubt and self._elapsed() - started > RECORD_RETENTION_MIN_S:
                     store = await self._current_store(remaining)
                     has_record = store.get("request", body.id) is not None
-                    if not has_record and not keeps_records(store, self.clock.realtime() - started):
+                    if not has_record and not keeps_records(store, self._elapsed() - started):
                         break
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
                 is_sent = True
@@ -602,8 +608,11 @@ class RunningNode:
                     await self.driver.run()
                     if self.halted is not None and self.halted.reason in GONE_REASONS:
                         await self._hand_over_tasks(executor, is_lasting=False)
+                    if self.passes_executor_on and self.machine.disk_refusal:
+                        bridge.tasks_to_release = [id for id, _ in self.machine.agent.tasks()]
         finally:
             self.endpoint.close()
+            self.ended.set()
             if self.halted is None:
                 self._on_halted(Halted("cancelled"))
 

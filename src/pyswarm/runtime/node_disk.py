@@ -18,11 +18,12 @@ import trio
 
 from pyswarm.agent import SavedTask
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.ioutil.waiter import Waiter
 from pyswarm.model import Identity, Task, TaskStatus
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
-from pyswarm.raft import EntryKind, HardState, Ready, Snapshot
+from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot
 from pyswarm.runtime.tls.keyfiles import CertificateStore, certificate_store
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import (
@@ -34,7 +35,7 @@ from pyswarm.storage import (
     MissingFile,
     StateDirectory,
 )
-from pyswarm.storage.keyvalue import KeyValueDirectory, Storage
+from pyswarm.storage.keyvalue import KeyValueDirectory, Storage, set_aside_values
 from pyswarm.storage.protocol import SyncTimes
 
 TASK_PREFIX = "task/"  # names of the agent's records
@@ -145,6 +146,12 @@ class Disk:
         else:
             self._submit(ready, done)
 
+    async def write_now(self, hard_state: HardState, entries: tuple[Entry, ...] = ()) -> None:
+        """Write to the log of a node that is not running. Raises the disk's errors."""
+        written = Waiter()
+        self.persist(Ready(0, hard_state, entries), lambda error: written.answer(None, error))
+        await written.wait()
+
     def _submit(self, ready: Ready, done: Done) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
         log = self._ensure_log()
@@ -247,6 +254,21 @@ class Disk:
         self._has_log_marker = True
         with trio.CancelScope(shield=True):
             await self.directory.aclose()
+
+
+async def set_aside(
+    disk: Disk, state: str | os.PathLike[str] | MemoryDirectory | Storage | None
+) -> str:
+    """Close ``disk`` and leave ``state`` without a node. Return where the old state is kept, or ""
+    if it was only in memory. Raises ``DiskFull`` and ``WriteFailed``."""
+    if isinstance(state, MemoryDirectory | None):
+        await disk.forget()
+        await disk.aclose()
+        return ""
+    await disk.aclose()
+    if isinstance(state, str | os.PathLike):
+        return str(await trio.to_thread.run_sync(FileDirectory.set_aside, state))
+    return await trio.to_thread.run_sync(set_aside_values, state)
 
 
 def open_disk(

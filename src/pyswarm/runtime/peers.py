@@ -160,7 +160,8 @@ class PeerList:
 
         async def ask(addr: str) -> None:
             async with limiter:
-                answer = answers[addr] = await ask_peer(addr, self.keys, node_id=own.node_id)
+                answer = await ask_peer(addr, self.keys, node_id=own.node_id, caller=own)
+            answers[addr] = answer
             awaited.discard(addr)
             is_manager = isinstance(answer, PeerState) and answer.token and answer.run != own.run
             if is_manager or not awaited:

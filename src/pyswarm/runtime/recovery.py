@@ -17,11 +17,10 @@ import attrs
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.clock import loop_entropy
-from pyswarm.ioutil.waiter import Waiter
 from pyswarm.node import RecoveredLog
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.membership import member_context
-from pyswarm.raft import Ready, force_new_cluster, new_epoch
+from pyswarm.raft import force_new_cluster, new_epoch
 from pyswarm.runtime.backup import MANIFEST_FILE
 from pyswarm.runtime.node_disk import Disk, RecoveredState
 from pyswarm.secretstore import UnlockKey
@@ -78,11 +77,7 @@ async def make_new_cluster(disk: Disk, recovered: RecoveredState, addr: str) -> 
         epoch=new_epoch(log.hard_state.epoch, loop_entropy),
         context=member_context(record.identity.node_id, addr),
     )
-    written = Waiter()
-    disk.persist(
-        Ready(0, forced.hard_state, forced.entries), lambda error: written.answer(None, error)
-    )
-    await written.wait()
+    await disk.write_now(forced.hard_state, forced.entries)
     entries = (*log.entries, *forced.entries)
     forced_log = RecoveredLog(record.member_id, forced.hard_state, log.snapshot, entries)
     record = attrs.evolve(record, addr=addr, epoch=forced.hard_state.epoch, managers=())

@@ -102,6 +102,10 @@ class SecretDrivers:
         """Add or replace a driver."""
         self._functions[name] = function
 
+    def inherit(self, earlier: SecretDrivers) -> None:
+        """Take over the drivers that were registered with an earlier node of this process."""
+        self._functions = earlier._functions
+
     def check(self, name: str) -> None:
         """Raise ``NotFound`` if this node does not have the driver."""
         if name not in self._functions:

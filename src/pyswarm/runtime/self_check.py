@@ -53,13 +53,20 @@ class SelfCheck:
         yield from node.overlay.problems()
         if disk := _disk_problem(node):
             yield disk
+        if node.peer_problem:
+            yield node.peer_problem
+        if node.machine.manager is not None:
+            yield from node.machine.manager.checks.problems(node.clock.monotonic())
 
 
 def own_problem(node: RunningNode) -> str:
-    """Return the fault that a node reports about itself, or else the error of its disk; "" if it
-    has neither."""
+    """Return the fault that a node reports about itself, or else one that is certain before it has
+    lasted long; "" if it has none."""
     labels = node.machine.agent.description.engine_labels
-    return labels.get(OUTAGE_LABEL) or labels.get(PROBLEM_LABEL) or _disk_problem(node)
+    if node.halted is not None and node.halted.error is not None:
+        return str(node.halted.error)
+    reported = labels.get(OUTAGE_LABEL) or labels.get(PROBLEM_LABEL)
+    return reported or _disk_problem(node) or node.peer_problem
 
 
 def _disk_problem(node: RunningNode) -> str:

@@ -355,7 +355,7 @@ def events(member: StoreBackend, after: After, kinds: Collection[str] | None) ->
         after = Position.parse(after)
     called_at = None
     if after is None and member.is_manager:
-        called_at = member.now() if member.is_catching_up else None
+        called_at = member.cluster_time() if member.is_catching_up else None
         after = member.store.version
     wanted = EVENT_KINDS if kinds is None else as_strings("kinds", kinds)
     for kind in wanted:

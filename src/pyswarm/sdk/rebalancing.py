@@ -11,7 +11,6 @@ import attrs
 from pyswarm.arguments import as_strings, check_type
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.model.serializable import Serializable
@@ -116,7 +115,7 @@ async def rebalance(
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
     names = () if services is None else as_strings("services", services)
     check_type("max_moves", max_moves or 0, Integral, "an integer or None")
-    now, make_scheduler = SystemClock().realtime(), member.make_scheduler
+    now, make_scheduler = member.cluster_time(), member.make_scheduler
     moves = await member.read(
         lambda store: core.plan_moves(store, names, max_moves, now, make_scheduler)
     )

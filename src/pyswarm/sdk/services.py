@@ -11,7 +11,6 @@ import attrs
 from pyswarm.arguments import check_type
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import (
     Endpoint,
     JobStatus,
@@ -238,7 +237,7 @@ class ServiceHandle(Handle[Service], target="service"):
                 member,
                 lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
                 lambda outcomes: (
-                    core.monitor_time_left(outcomes[0], member.now()) if monitored else 0.0
+                    core.monitor_time_left(outcomes[0], member.cluster_time()) if monitored else 0.0
                 ),
                 timeout=timeout,
                 timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
@@ -274,7 +273,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def explain(self) -> tuple[core.Explanation, ...]:
         """Explain why each task that should run is on its node, or has none. Pending tasks come
         first."""
-        make_scheduler, now = self._member.make_scheduler, SystemClock().realtime()
+        make_scheduler, now = self._member.make_scheduler, self._member.cluster_time()
         explanations = await self._member.read(
             lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
         )

@@ -21,7 +21,7 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.clock import SystemClock, loop_entropy
+from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
@@ -172,7 +172,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         outcomes = await wait_stable(
             self._member,
             stack_watcher.check,
-            lambda outcomes: stack_watcher.monitor_time_left(outcomes, self._member.now()),
+            lambda outcomes: stack_watcher.monitor_time_left(outcomes, self._member.cluster_time()),
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
@@ -426,7 +426,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             stack = await with_credentials(stack)
         draft = await self._draft(stack, prune, resolve_image, is_preview=True)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
-        now, make_scheduler = SystemClock().realtime(), self._member.make_scheduler
+        now, make_scheduler = self._member.cluster_time(), self._member.make_scheduler
         is_own, admission = supports(self._backend, "own_store"), self._member.admission
         try:
             changes = await self._member.read(

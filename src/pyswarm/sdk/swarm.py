@@ -13,7 +13,7 @@ import trio
 from pyswarm.arguments import check_type
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, OutOfSequence
-from pyswarm.ioutil.clock import SystemClock, loop_entropy
+from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.requests import UpdateSwarm
@@ -178,7 +178,7 @@ async def plan(
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
     def predict(store: Store) -> core.Prediction:
-        now, make_scheduler = SystemClock().realtime(), member.make_scheduler
+        now, make_scheduler = member.cluster_time(), member.make_scheduler
         return core.Prediction(
             store,
             changes,
@@ -202,7 +202,7 @@ async def explain(
     """Explain the placement of a task, or of each task of a service."""
     id: Any = getattr(what, "id", what)
     check_type("what", id, str, "a task, a service, or the name or id of one")
-    make_scheduler, now = member.make_scheduler, SystemClock().realtime()
+    make_scheduler, now = member.make_scheduler, member.cluster_time()
 
     def read_explanation(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
         if (task := store.task(id) or core.task_named(store, id)) is not None:

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar, Unpack
 
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import (
     Endpoint,
     GenericResource,
@@ -88,7 +87,7 @@ class TaskHandle(Handle[Task], target="task"):
     @reads
     async def explain(self) -> core.Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
-        make_scheduler, now = self._member.make_scheduler, SystemClock().realtime()
+        make_scheduler, now = self._member.make_scheduler, self._member.cluster_time()
         explanation = await self._member.read(
             lambda store: core.explain_task(store, self._current(store), make_scheduler, now)
         )

@@ -97,7 +97,7 @@ class UpdateSource:
         member = self._member
         while True:
             member.check_alive()
-            step = self.current_step(member.store, member.now())
+            step = self.current_step(member.store, member.cluster_time())
             if step != self._last:
                 self._last = step
                 return (step,)

@@ -6,6 +6,7 @@
     keys        the key ring (the data keys), wrapped by the unlock key while autolock is on
     state       the journal of the node's small state
     raft/       a manager's log: manifest, segments (.wal), snapshots (.snap)
+    set-aside-N/   an earlier state that the swarm refused, with the same layout
 
 A copy of the directory of a stopped node is a backup of it.
 """
@@ -16,8 +17,9 @@ import contextlib
 import logging
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 from typing import Protocol
 
@@ -38,6 +40,9 @@ from pyswarm.storage.wal import SEGMENT_BYTES
 from pyswarm.storage.writer import Deliver, DiskThread
 
 logger: logging.Logger = logging.getLogger("pyswarm.storage")
+
+SET_ASIDE = "set-aside-"
+_SETTING_ASIDE = "setting-aside"
 
 
 class StateDirectory(Protocol):
@@ -131,6 +136,8 @@ class FileDirectory:
             lock = lock_file(path / "lock")
         try:
             _warn_if_writable_by_others(path)
+            if (path / _SETTING_ASIDE).exists():
+                _set_aside(path, files)  # a crash has interrupted it
             with read_errors():
                 ring = open_ring(path, files, unlock_key, entropy, unlock_key_version)
                 return cls(path, lock, ring, files, deliver)
@@ -173,6 +180,18 @@ class FileDirectory:
                 files.sync_directory(path)
             finally:
                 unlock_file(lock)
+
+    @staticmethod
+    def set_aside(path: str | os.PathLike[str]) -> Path:
+        """Move a stopped node's state into a new subdirectory, and return that. Blocking. Raises
+        ``DirectoryInUse``, ``DiskFull`` and ``WriteFailed``."""
+        path = checked_path(path, "state_dir")
+        with disk_errors("the state directory"):
+            lock = lock_file(path / "lock")
+        try:
+            return _set_aside(path, SystemFiles())
+        finally:
+            unlock_file(lock)
 
     @property
     def state(self) -> StateFile:
@@ -287,6 +306,30 @@ class FileDirectory:
             self._hidden.close()
             lock, self._lock = self._lock, -1
             unlock_file(lock)
+
+
+def _set_aside(path: Path, files: Files) -> Path:
+    """Gather the state under a temporary name, by which the next start recognizes that it has to
+    finish the work, and then give it its final name."""
+    with disk_errors("the state directory"):
+        gathered = path / _SETTING_ASIDE
+        files.make_directory(gathered)
+        files.sync_directory(path)
+        names = files.list(path)
+        for name in ("keys", "state", "raft", "certificates"):
+            if name in names:
+                os.rename(path / name, gathered / name)
+        files.sync_directory(gathered)
+        files.sync_directory(path)
+        target = path / unused_aside_name(names)
+        os.rename(gathered, target)
+        files.sync_directory(path)
+    return target
+
+
+def unused_aside_name(names: Collection[str]) -> str:
+    """Return the first of ``set-aside-1``, ``set-aside-2`` … that is not among ``names``."""
+    return next(name for number in count(1) if (name := f"{SET_ASIDE}{number}") not in names)
 
 
 def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:

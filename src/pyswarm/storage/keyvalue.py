@@ -28,7 +28,7 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.directory import error_collector
+from pyswarm.storage.directory import SET_ASIDE, error_collector, unused_aside_name
 from pyswarm.storage.errors import (
     DamagedRecords,
     MissingFile,
@@ -85,7 +85,7 @@ class _EncryptedStorage:
     def load(self, unlock_key: UnlockKey | None) -> dict[str, bytes]:
         """Return all values, decrypted."""
         try:
-            stored = {name: bytes(value) for name, value in self._storage.load().items()}
+            stored = _current_values(self._storage.load())
         except Exception as error:
             raise ReadFailed(f"the storage could not be read: {_describe(error)}") from error
         if not stored:
@@ -155,6 +155,23 @@ class _EncryptedStorage:
         self.unlock_key, self.version = unlock_key, version
         if (error := self.write([{KEY: None, **values}])) is not None:
             raise error
+
+
+def _current_values(stored: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {name: bytes(value) for name, value in stored.items() if not name.startswith(SET_ASIDE)}
+
+
+def set_aside_values(storage: Storage) -> str:
+    """Move a stopped node's keys under a new prefix, and return that. Blocking. Raises
+    ``WriteFailed``."""
+    try:
+        stored = storage.load()
+        prefix = unused_aside_name([name.partition("/")[0] for name in stored]) + "/"
+        values = _current_values(stored)
+        storage.write(dict.fromkeys(values) | {prefix + name: values[name] for name in values})
+    except Exception as error:
+        raise WriteFailed(f"the storage could not be written: {_describe(error)}") from error
+    return prefix
 
 
 def _encrypt(key: bytes, name: str, value: bytes) -> bytes:

@@ -157,6 +157,12 @@ def decode_entry(data: bytes, version: int, get: Get) -> DecodedEntry:
         raise InvalidArgument(f"malformed entry {version}: {error!r}") from error
 
 
+def kinds_in(data: bytes) -> list[str]:
+    """Return the kinds of the objects that a valid entry changes."""
+    *_, groups = msgpack.unpackb(memoryview(data)[len(_HEADER) :], strict_map_key=False)
+    return [kind for kind, _ in groups]
+
+
 def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
     """Raise ``InvalidArgument`` unless ``data`` begins with ``magic`` and a known format number."""
     if bytes(data[: len(magic)]) != magic or len(data) <= len(magic):

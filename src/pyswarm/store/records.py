@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pyswarm.machine import Reason
 from pyswarm.model.objects import RequestRecord
+from pyswarm.store.reader import Reader
 from pyswarm.store.store import Store
 from pyswarm.store.transaction import Transaction
 
@@ -20,7 +21,7 @@ not fill a turn."""
 
 RETRY_SECONDS_MAX = 0.9 * REQUEST_SECONDS
 """No request is repeated later than this. The remaining tenth of a record's lifetime is a margin
-for clock skew and for the duration of the retry."""
+for clock drift and for the duration of the retry."""
 
 _EXPIRED = Reason("request-expired")
 
@@ -32,7 +33,7 @@ def keeps_records(store: Store, seconds: float) -> bool:
     if store.count("request") < REQUESTS_MAX:
         return True
     oldest: RequestRecord = next(store.all("request"))
-    return oldest.created_at < store.stamp - seconds
+    return _kept_since(store, oldest) < store.stamp - seconds
 
 
 def expire_requests(tx: Transaction, now: float) -> int:
@@ -42,11 +43,12 @@ def expire_requests(tx: Transaction, now: float) -> int:
     """
     surplus = tx.count("request") - REQUESTS_MAX
     oldest = tx.oldest_committed_request()
-    if surplus <= 0 and oldest is not None and now - oldest.created_at < REQUEST_SECONDS:
+    if surplus <= 0 and oldest is not None and now - _kept_since(tx, oldest) < REQUEST_SECONDS:
         return 0
     expired: list[str] = []
     for record in tx.oldest_requests():
-        if len(expired) >= EXPIRED_PER_TURN_MAX or not _is_due(record, now, len(expired) < surplus):
+        is_due = len(expired) < surplus or now - _kept_since(tx, record) >= REQUEST_SECONDS
+        if len(expired) >= EXPIRED_PER_TURN_MAX or not is_due:
             break
         expired.append(record.id)
     for id in expired:
@@ -54,5 +56,5 @@ def expire_requests(tx: Transaction, now: float) -> int:
     return len(expired)
 
 
-def _is_due(record: RequestRecord, now: float, is_surplus: bool) -> bool:
-    return is_surplus or now - record.created_at >= REQUEST_SECONDS
+def _kept_since(view: Reader, record: RequestRecord) -> float:
+    return max(record.created_at, view.swarm.resumed_at) if view.has_swarm else record.created_at

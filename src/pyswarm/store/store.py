@@ -18,6 +18,7 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.model.objects import KINDS, RequestRecord, Swarm
 from pyswarm.model.wire import decoder_of
 from pyswarm.store.change import Change, Commit
+from pyswarm.store.clock_steps import step_times
 from pyswarm.store.entry import check_header, decode_entry, encode_entry, has_changes
 from pyswarm.store.reader import Reader
 from pyswarm.store.snapshot import (
@@ -50,7 +51,8 @@ class Store(Reader):
 
     @property
     def as_of(self) -> tuple[float, int]:
-        return self.stamp, self.version
+        rewound = 0.0 if self._swarm is None else self._swarm.clock_rewound
+        return self.stamp + rewound, self.version
 
     # -- writing
 
@@ -90,15 +92,26 @@ class Store(Reader):
         self, version: int, stamp: float, overlays: Mapping[str, Mapping[str, Change]]
     ) -> Commit:
         changes: list[Change] = []
+        before = self._swarm
         for kind, overlay in filter(has_changes, overlays.items()):
             self._tables[kind].install(overlay, changes)
             if kind == "swarm":
                 self._find_swarm()
         self.version = version
         self.stamp = max(stamp, self.stamp)
+        if (after := self._swarm) is not before and before is not None and after is not None:
+            self._step_clock(after.clock_steps - before.clock_steps)
         commit = Commit(version, stamp, tuple(changes))
         self._history.append(commit)
         return commit
+
+    def _step_clock(self, seconds: float) -> None:
+        """Move the stamp and the objects' times with a correction of cluster time."""
+        if seconds:
+            for table in self._tables.values():
+                step_times(table.rows, self.stamp, seconds)
+            self.stamp += seconds
+            self._find_swarm()
 
     def _find_swarm(self) -> None:
         self._swarm = next(self.all("swarm"), None)
@@ -211,12 +224,20 @@ class Store(Reader):
     def at_version(self, version: int) -> Store | None:
         """Return a copy of this store as it was at ``version``, without the request records, or
         None if the history does not reach back so far."""
+        if (rows := self.rows_at(version)) is None:
+            return None
+        past, later = Store(), self._history.after(version)
+        for kind, objects in rows.items():
+            past.add_restored(kind, objects.values())
+        past.restored(version, later[0].stamp if later else self.stamp)
+        return past
+
+    def rows_at(self, version: int) -> dict[str, dict[str, Any]] | None:
+        """Return the objects of :meth:`at_version` by kind and id, which is much faster."""
         if version < self.compacted:
             return None
         rows = {kind: dict(rows) for kind, rows in self._rows().items() if kind != "request"}
-        stamp = self.stamp
         for commit in reversed(self._history.after(version)):
-            stamp = commit.stamp
             for change in commit.changes:
                 if change.kind == "request":
                     continue
@@ -224,11 +245,7 @@ class Store(Reader):
                     del rows[change.kind][change.id]
                 else:
                     rows[change.kind][change.id] = change.old
-        past = Store()
-        for kind, objects in rows.items():
-            past.add_restored(kind, objects.values())
-        past.restored(version, stamp)
-        return past
+        return rows
 
     # -- watching
 

@@ -121,7 +121,7 @@ def collector(cluster: DashboardSource) -> StatusCollector:
 def _contents(backend: NodeBackend) -> Contents | None:
     if not backend.is_manager:
         return None
-    store, now = backend.store, backend.now()
+    store, now = backend.store, backend.cluster_time()
     return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
 
 

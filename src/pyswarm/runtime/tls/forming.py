@@ -62,15 +62,18 @@ async def ask_peer(
     admission: PromotionRequest | None = None,
     *,
     node_id: str = "",
+    caller: PeerState | None = None,
 ) -> PeerState | NoAnswer:
     """Return the state of the replica at ``addr``. ``node_id`` is the caller's node id, if it has
-    one.
+    one, and ``caller`` is its state, from which the replica learns of a second swarm.
 
     ``admission`` also asks the replica to promote the caller. If the replica refuses, its error is
     raised.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
     question = {"admission": admission and attrs.asdict(admission), "node_id": node_id}
+    if caller is not None and caller.swarm_id:
+        question["caller"] = attrs.asdict(attrs.evolve(caller, token="", manager_token=""))
     body = json.dumps(question).encode()
     try:
         with plain_errors():
@@ -95,14 +98,16 @@ async def ask_peer(
 
 class Responder:
     """Answers :func:`ask_peer` with ``state(node_id)``, after passing any promotion request to
-    ``admit``."""
+    ``admit``, and the state of a caller that belongs to a swarm to ``on_caller``."""
 
     def __init__(
         self,
         keys: Sequence[bytes],
         state: Callable[[str], PeerState],
         admit: Callable[[PromotionRequest], Awaitable[bool]] | None = None,
+        on_caller: Callable[[PeerState], None] | None = None,
     ) -> None:
+        self._on_caller = on_caller
         self._keys = keys
         self._state = state
         self._admit = admit
@@ -134,6 +139,8 @@ class Responder:
     ) -> None:
         try:
             request, is_promoted = json.loads(question), False
+            if self._on_caller is not None and "caller" in request:
+                self._on_caller(_load(PeerState, request["caller"]))
             if (admission := request.get("admission")) is not None:
                 if self._admit is None:
                     raise Unavailable("this replica is not a manager")

@@ -28,6 +28,8 @@ from pyswarm.node.messages import (
     ForwardReply,
     ForwardRequest,
     LeaveNotice,
+    ManagerCheck,
+    ManagerReport,
     RaftPacket,
     StopNotice,
 )
@@ -274,6 +276,8 @@ register(12, ForwardReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_
 register(13, LeaveNotice, Sender.MEMBER)
 register(14, AttachmentRequest, Sender.MEMBER)
 register(15, StopNotice, Sender.MEMBER)
+register(16, ManagerCheck, Sender.MANAGER, lane=Lane.HEARTBEAT)
+register(17, ManagerReport, Sender.MANAGER, lane=Lane.HEARTBEAT)
 register(20, session.OpenSession, Sender.MEMBER)
 register(21, session.Heartbeat, Sender.MEMBER)
 register(22, session.ReportStatus, Sender.MEMBER)

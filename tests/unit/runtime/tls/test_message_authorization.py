@@ -32,6 +32,8 @@ from pyswarm.node.messages import (
     JoinReply,
     JoinRequest,
     LeaveNotice,
+    ManagerCheck,
+    ManagerReport,
     RaftPacket,
     StopNotice,
 )
@@ -94,6 +96,8 @@ MANAGERS: list[Any] = [
     RaftPacket(VoteRequest(1, 2, 9, 0, 5, 5)),
     ForwardRequest(1, Request("id", CreateService(service_spec("web", image="web")), ME)),
     ForwardReply(1, None, Unavailable("no")),
+    ManagerCheck(1, 1.0, 2.0, 0.0, 5, 1, 7, ""),
+    ManagerReport(1, 1.0, 2.0, 1, "digest"),
     SessionOpened("s", 5.0, Node("w"), ()),
     HeartbeatAnswer("s", 5.0),
     SessionChanged("s", Node("w"), ()),

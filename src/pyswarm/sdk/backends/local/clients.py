@@ -105,7 +105,7 @@ class ClientServer:
 
     def _can_serve(self) -> bool:
         member = self._member
-        return not member.has_stopped and member.is_manager and member.store.has_swarm
+        return member.node.halted is None and member.is_manager and member.store.has_swarm
 
     def _has_leader(self) -> bool:
         return self._can_serve() and not lacks_leader(self._member.node.machine)

@@ -2,8 +2,12 @@
 
 :mod:`pyswarm.node.formation` makes the decision, and this module does the I/O. While a replica has
 no state, it answers its peers at the node's address, with a temporary certificate. Once its node
-runs, the node's own endpoint answers them, and the replica asks its peers again whenever it has
-lost its leader, since all their addresses may have changed.
+runs, the node's own endpoint answers them. The replica asks its peers again whenever it has lost
+its leader, since all their addresses may have changed, and keeps watching for a second swarm
+(:mod:`pyswarm.node.peer_watch`).
+
+If the node's disk is refused, as outdated, diverged or part of a stray swarm, the replica sets it
+aside and joins as a new node. The application keeps its ``Cluster`` meanwhile.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ from pyswarm.ioutil.resolver import PATIENCE_S
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
-from pyswarm.node import FromExecutor, NodeRecord
+from pyswarm.node import FromExecutor, NodeMachine, NodeRecord, RecoveredLog
 from pyswarm.node.formation import (
     Formation,
     FoundSwarm,
@@ -48,27 +52,37 @@ from pyswarm.node.formation import (
     Survey,
     Wait,
     check_member,
+    check_unique,
+    is_outdated,
     lacks_leader,
     member_state,
     peers_found,
     states_of,
+    stored_state,
     unanswered_peers_error,
 )
+from pyswarm.node.inputs import RefuseDisk
+from pyswarm.node.manager import STRAY
 from pyswarm.node.nodes import TOKEN_ERROR
+from pyswarm.node.peer_watch import WATCH_EVERY_S, PeerWatch, foreign_problem, has_missed_rotation
+from pyswarm.raft import latest_configuration
+from pyswarm.raft.starts import OUTDATED
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
-from pyswarm.runtime.node_disk import Disk
+from pyswarm.runtime.node_disk import Disk, RecoveredState, set_aside
 from pyswarm.runtime.peers import PeerList
 from pyswarm.runtime.recovery import ReopenOptions, check_not_backup
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
+from pyswarm.runtime.tls.expiry import replay_log
 from pyswarm.runtime.tls.forming import PromotionRequest, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
 from pyswarm.sdk.backends.local.admission import admit, remove_earlier_identities
 from pyswarm.sdk.backends.local.clients import ClientServer
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
+from pyswarm.sdk.backends.local.startup import run_prepared
 from pyswarm.storage import FileDirectory
 
 PAUSE_FIRST_S = 0.05
@@ -109,6 +123,9 @@ class ReplicaStartup:
         self._listen = addresses.listen_address(settings.listen_addr)
         self._peers = PeerList.parse(peers, managers, secret, self._listen)
         self._policy = _checked_policy(self._peers, settings, elastic, bootstrap_expect)
+        self._starts_one_by_one = bootstrap_expect == 1 or (
+            self._policy.bootstrap_expect < self._peers.managers
+        )
         self._labels = {**settings.labels, REPLICA_LABEL: self._policy.label}
         self.settings: Settings = attrs.evolve(settings, labels=self._labels)
         """The node's settings. Their labels are updated when the replica's policy changes."""
@@ -118,11 +135,14 @@ class ReplicaStartup:
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
         self._own_state = PeerState("")
         self._is_new = False
+        self._is_started = False  # whether the application's block has begun
         # The last survey before the node started; it identifies the leader.
         self._first_survey: Survey = {}
         self._awaits_promotion = False  # whether it is a worker that no current leader has admitted
         self._member: Member | None = None
         self._admitting = trio.Lock()
+        self._watch = PeerWatch()
+        self._successors: list[str] = []  # peers to whose swarm this replica's own has yielded
 
     def without_timeout(self) -> ReplicaStartup:
         """Return a copy that waits for its peers for as long as it takes."""
@@ -134,6 +154,9 @@ class ReplicaStartup:
         """Return the node, once it is known which swarm it belongs to."""
         now = trio.current_time()
         self._deadline, self._report_at = now + self._timeout, now + REPORT_AFTER_S
+        return await self._prepare_until_deadline()
+
+    async def _prepare_until_deadline(self) -> PreparedNode:
         with trio.move_on_at(self._deadline):
             prepared = await self._try_prepare()
             while prepared is None:
@@ -142,8 +165,9 @@ class ReplicaStartup:
             machine = prepared.machine
             self._own_state = self._new_peer_state(machine.config.addr, machine.identity)
             assert isinstance(prepared.network, NodeNetwork)
+            self._watch, state = PeerWatch(), partial(member_state, self._own_state, machine)
             responder = Responder(
-                self._peers.keys, partial(member_state, self._own_state, machine), self._admit
+                self._peers.keys, state, self._admit, partial(self._note_peer, machine)
             )
             prepared.network.on_formation = responder.receive
             return prepared
@@ -151,8 +175,51 @@ class ReplicaStartup:
 
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
-        self._member = member
-        member.nursery.start_soon(ClientServer(member, self._peers.keys).run)
+        self._member, self._is_started, member.replaced = member, False, trio.Event()
+        await member.nursery.start(self._run, member)
+
+    async def _run(self, member: Member, *, task_status: trio.TaskStatus[None]) -> None:
+        """Look after the node, and replace it whenever its disk is refused."""
+
+        def on_ready() -> None:
+            if not self._is_started:
+                self._is_started, self._deadline = True, math.inf
+                task_status.started()
+
+        try:
+            await self._supervise(member, on_ready)
+            while True:
+                await member.release_node()
+                prepared = await self._prepare_until_deadline()
+                async with run_prepared(self.settings, prepared) as successor:
+                    member.continue_with(successor)
+                    await self._supervise(member, on_ready)
+        finally:
+            if member.is_rejoining and self.settings.executor is not None:
+                with trio.CancelScope(shield=True):  # it was kept open for a successor
+                    await member.node.ended.wait()
+                    await self.settings.executor.aclose()
+
+    async def _supervise(self, member: Member, on_ready: Callable[[], None]) -> None:
+        """Serve clients and watch the peers. Return only if the node has to be replaced."""
+        member.node.passes_executor_on = self.settings.executor is not None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ClientServer(member, self._peers.keys).run)
+            nursery.start_soon(self._watch_peers, member)
+            try:
+                await self._wait_ready(member, nursery)
+            except SwarmError:
+                has_stopped_later = member.has_stopped and self._is_started
+                if not member.is_rejoining and not has_stopped_later:
+                    raise
+            else:
+                on_ready()
+            await member.node.wait_halted()
+            nursery.cancel_scope.cancel()
+        if not member.is_rejoining:
+            await trio.sleep_forever()
+
+    async def _wait_ready(self, member: Member, nursery: trio.Nursery) -> None:
         member.node.driver.post(peers_found(self._own_state, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
             async with run_alongside(partial(self._report_delay, member)):
@@ -161,7 +228,7 @@ class ReplicaStartup:
                     await _poll(member)
         if scope.cancelled_caught:
             raise self._reason
-        member.nursery.start_soon(self._rediscover_peers, member)
+        nursery.start_soon(self._rediscover_peers, member)
         with trio.move_on_at(min(self._deadline, trio.current_time() + VOTE_S)):
             if self._is_new and member.is_manager:
                 with suppress(SwarmError):  # at worst, a dead node stays listed
@@ -179,25 +246,31 @@ class ReplicaStartup:
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
             open_options = ReopenOptions()  # the key would lock a new directory
         disk, recovered = await bootstrap.reopen_disk(state_dir, open_options)
-        record = None if recovered.is_init_unfinished else recovered.record
-        if record is not None:
-            try:
-                settings = await self._reopening_settings(disk, record)
-            except BaseException:
-                await disk.aclose()
-                raise
-            if settings is not None:
-                return await bootstrap.resume(settings, disk, recovered)
-            self._observe("form.removed", "warning", replica=record.identity.node_id)
+        try:
+            outcome = await self._examine(disk, recovered)
+        except BaseException:
+            await disk.aclose()
+            raise
+        if isinstance(outcome, Settings):
+            return await bootstrap.resume(outcome, disk, recovered)
         async with aclosing(disk):  # its lock keeps other processes out during the wait
-            if recovered.record is not None:
-                await disk.forget()
-            decision, addr = await self._decide()
+            if recovered.record is None or not outcome:
+                if recovered.record is not None:
+                    await disk.forget()
+                decision, addr = await self._decide()
+            else:
+                # The refused disk stays in place until there is a swarm to join. A restart would
+                # otherwise find no state, and might found a new swarm.
+                swarm_id = "" if outcome == STRAY else recovered.record.identity.swarm_id
+                decision, addr = await self._decide(swarm_id)
+                kept = await set_aside(disk, state_dir)
+                self._observe("form.set-aside", "warning", reason=outcome, kept=kept)
         self._is_new = True
         settings = attrs.evolve(self.settings, advertise_addr=addr)
         if isinstance(decision, FoundSwarm):
             self._observe("form.founding", "info")
-            return await bootstrap.init_swarm(settings, self._swarm)()
+            swarm, self._swarm = self._swarm, _another_swarm(self._swarm)
+            return await bootstrap.init_swarm(settings, swarm)()
         self._observe("form.joining", "info", peers=list(decision.managers))
         try:
             return await bootstrap.join(settings, decision.managers, decision.token)()
@@ -208,11 +281,17 @@ class ReplicaStartup:
             self._note_waiting(error)
             return None
 
-    async def _reopening_settings(self, disk: Disk, record: NodeRecord) -> Settings | None:
-        """Return the settings for a restart, or None if a user has removed the node.
+    async def _examine(self, disk: Disk, recovered: RecoveredState) -> Settings | str:
+        """Return the settings for restarting the disk's node. If it cannot be restarted, return the
+        reason why its disk is refused, or "" if there is no node or a user has removed it.
 
         Refuses to start beside another swarm, or from a copy of a running node's directory.
         """
+        record, log = recovered.record, recovered.log
+        if record is None or recovered.is_init_unfinished:
+            return ""
+        if log is not None and log.hard_state.starts.refusal:
+            return log.hard_state.starts.refusal
         wait_s = min(RESTART_LOOKUP_S, (self._deadline - trio.current_time()) / 2)
         addrs, unresolved = await self._peers.resolve(max(wait_s, 0))
         own_state = self._new_peer_state(self._configured_addr(), record.identity)
@@ -220,6 +299,10 @@ class ReplicaStartup:
             **await self._peers.survey([*addrs, record.addr], own_state),
             **unresolved,
         }
+        if log is not None:
+            own_state = await _with_stored_state(own_state, log, survey)
+            if refusal := await self._refuse_disk(disk, log, own_state, survey):
+                return refusal
         if (foreign := check_member(own_state, survey)) is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
         self._first_survey = survey
@@ -227,10 +310,25 @@ class ReplicaStartup:
             state for state in states_of(survey).values() if state.swarm_id == own_state.swarm_id
         ]
         if any(member.has_removed_caller for member in members):
-            return None
+            self._observe("form.removed", "warning", replica=record.identity.node_id)
+            return ""
         moved = None if own_state.addr else self._moved_addr(disk, record, addrs)
         self._set_listed(self._is_listed(own_state.addr or moved or record.addr, addrs))
         return attrs.evolve(self.settings, advertise_addr=moved or self.settings.advertise_addr)
+
+    async def _refuse_disk(
+        self, disk: Disk, log: RecoveredLog, own: PeerState, survey: Survey
+    ) -> str:
+        """Store and return the reason why the survey rules out this disk, if there is one. Raises
+        ``DuplicateIdentity``."""
+        led = {addr: peer for addr, peer in states_of(survey).items() if peer.has_leader}
+        self._successors = [addr for addr, peer in led.items() if peer.outranks(own)]
+        refusal = STRAY if self._successors else OUTDATED if is_outdated(own, log, survey) else ""
+        if refusal:
+            starts = attrs.evolve(log.hard_state.starts, refusal=refusal)
+            await disk.write_now(attrs.evolve(log.hard_state, starts=starts))
+        check_unique(own, survey)
+        return refusal
 
     def _moved_addr(self, disk: Disk, record: NodeRecord, listed: Sequence[str]) -> str | None:
         """Return the new address to advertise for a node that listens on all interfaces, or None if
@@ -252,11 +350,12 @@ class ReplicaStartup:
         own_addrs = {addr for addr in listed if self._peers.is_own(addr)}
         return own_addrs.pop() if len(own_addrs) == 1 else None
 
-    async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
-        """Survey the peers until there is a decision; return it with the address to advertise."""
-        formation = Formation(
-            self._new_peer_state(self._configured_addr()), self._policy.bootstrap_expect
-        )
+    async def _decide(self, swarm_id: str = "") -> tuple[FoundSwarm | Join, str | None]:
+        """Survey the peers until there is a decision; return it with the address to advertise. With
+        ``swarm_id``, the only possible decision is to join that swarm."""
+        own = attrs.evolve(self._new_peer_state(self._configured_addr()), swarm_id=swarm_id)
+        formation = Formation(own, self._policy.bootstrap_expect)
+        formation.list_peers(self._successors, trio.current_time())  # DNS may not list them
         pause = PAUSE_FIRST_S
         async with self._serve_surveys(lambda _: formation.own):
             while True:
@@ -295,7 +394,7 @@ class ReplicaStartup:
         """Return whether this replica is the first entry of a list whose peers start one by one,
         or None if they do not."""
         peers = self._peers
-        if peers.is_single_dns_name or self._policy.bootstrap_expect >= peers.managers:
+        if peers.is_single_dns_name or not self._starts_one_by_one:
             return None
         addrs, _ = await attrs.evolve(peers, entries=peers.entries[:1]).resolve()
         return _find_run(survey, formation.own.run) in addrs or any(map(peers.is_own, addrs))
@@ -352,7 +451,7 @@ class ReplicaStartup:
         addrs, unresolved = await self._peers.resolve()
         machine = member.node.machine
         managers = [manager.addr for manager in machine.managers]
-        all_answers = await self._peers.survey([*addrs, *managers], self._own_state)
+        all_answers = await self._ask([*addrs, *managers], machine)
         if lacks_leader(machine):
             member.node.driver.post(peers_found(self._own_state, all_answers))
         peers = {addr: all_answers[addr] for addr in addrs}
@@ -363,6 +462,36 @@ class ReplicaStartup:
             description = attrs.evolve(current, engine_labels=labels)
             member.node.driver.post(FromExecutor(DescriptionChanged(description)))
         return {**peers, **unresolved}, all_answers
+
+    async def _ask(self, addrs: Sequence[str], machine: NodeMachine) -> Survey:
+        survey = await self._peers.survey(addrs, member_state(self._own_state, machine))
+        for peer in states_of(survey).values():
+            self._note_peer(machine, peer)
+        return survey
+
+    def _note_peer(self, machine: NodeMachine, peer: PeerState) -> None:
+        self._watch.note(member_state(self._own_state, machine), peer, trio.current_time())
+
+    async def _watch_peers(self, member: Member) -> None:
+        """Report a second swarm behind this replica's name, or yield to it."""
+        node, logged_at = member.node, -math.inf
+        while True:
+            await trio.sleep(WATCH_EVERY_S)
+            addrs, _ = await self._peers.resolve()
+            with suppress(SwarmError):
+                survey = await self._ask(self._watch.addresses(node.machine, addrs), node.machine)
+                assert isinstance(node.endpoint, TlsEndpoint)
+                if has_missed_rotation(node.machine, node.endpoint.credentials.trust, survey):
+                    node.driver.act(RefuseDisk(OUTDATED))
+            own, now = member_state(self._own_state, node.machine), trio.current_time()
+            foreign = self._watch.foreign_peers(own, now)
+            node.peer_problem = foreign_problem(own, foreign)
+            if foreign and now >= logged_at + REPORT_EVERY_S:
+                logged_at, peers = now, [peer.addr for peer in foreign]
+                self._observe("form.foreign-peer", "warning", reason=node.peer_problem, peers=peers)
+            if (successor := self._watch.successor(own, now)) is not None:
+                self._successors = [successor.addr]
+                node.driver.act(RefuseDisk(STRAY))  # at once, so that no write comes in between
 
     async def _report_delay(self, member: Member) -> None:
         """Keep surveying the peers, and report why the node is not ready."""
@@ -379,10 +508,18 @@ class ReplicaStartup:
                 continue
             survey, _ = await self._survey(member)
             self._note_waiting(
-                check_member(self._own_state, survey)
+                self._check_member(machine, survey)
                 or unanswered_peers_error(survey)
                 or PeerUnreachable(f"waiting for {awaited}")
             )
+
+    def _check_member(self, machine: NodeMachine, survey: Survey) -> SwarmError | None:
+        """Return the error about foreign peers. Raise it if the application can still be kept from
+        starting, unless this replica is about to yield to them."""
+        own = member_state(self._own_state, machine)
+        if self._is_started or self._watch.successor(own, trio.current_time()) is not None:
+            return None
+        return check_member(own, survey)
 
     async def _rediscover_peers(self, member: Member) -> None:
         """Survey the peers while the node has no leader, or lacks the role that it should have."""
@@ -426,7 +563,7 @@ class ReplicaStartup:
         """Ask the leader to promote this worker. Return whether it stays a worker for now."""
         self._awaits_promotion = True
         peers, all_answers = await self._survey(member)
-        check_member(self._own_state, peers)
+        self._check_member(member.node.machine, peers)
         leader = next(
             (addr for addr, state in states_of(all_answers).items() if state.is_leader), None
         )
@@ -477,6 +614,25 @@ class ReplicaStartup:
         log_event(name, event, level, fields)
         if self.settings.observer is not None:
             SafeObserver(self.settings.observer, name).event(event, fields)
+
+
+async def _with_stored_state(own: PeerState, log: RecoveredLog, survey: Survey) -> PeerState:
+    """Add the facts from a replica's log to its state, if there is a second swarm to compare with.
+    That means replaying the whole log."""
+    if all(peer.swarm_id in ("", own.swarm_id) for peer in states_of(survey).values()):
+        return own
+    store = await trio.to_thread.run_sync(replay_log, log)
+    configuration = latest_configuration(log.snapshot, log.entries)
+    return stored_state(own, store, configuration) if store.has_swarm else own
+
+
+def _another_swarm(swarm: Swarm) -> Swarm:
+    """Return a swarm with the same settings but a new id and new keys, in case this replica has to
+    found a second time."""
+    new = bootstrap.new_swarm(
+        default_addr_pools=swarm.default_addr_pools, subnet_size=swarm.subnet_size
+    )
+    return attrs.evolve(new, is_forming=swarm.is_forming)
 
 
 def _find_run(survey: Survey, run: str) -> str | None:

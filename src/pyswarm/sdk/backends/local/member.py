@@ -11,7 +11,7 @@ import trio
 
 from pyswarm.agent import Executor
 from pyswarm.dataplane.mesh import Mesh
-from pyswarm.errors import FailedPrecondition, SwarmError
+from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
@@ -70,6 +70,31 @@ class Member(NodeBackend):
         self.usage_broker: UsageBroker = UsageBroker(node, nursery)
         self.images: ImageResolver | None = None
         self._disk = disk
+        self.replaced: trio.Event | None = None
+        """For a replica, which joins again if its disk is refused: set once this node's successor
+        has taken its place."""
+
+    # -- replacing a node whose disk was refused
+
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether the node has halted, and another one will take its place."""
+        is_expected = self.replaced is not None and not self.replaced.is_set()
+        return is_expected and self.node.halted is not None and bool(self.node.machine.disk_refusal)
+
+    async def release_node(self) -> None:
+        """Wait until the halted node has ended, and close its disk."""
+        await self.node.ended.wait()
+        await self._disk.aclose()
+
+    def continue_with(self, successor: Member) -> None:
+        """Serve all further calls through the node of ``successor``."""
+        successor.node.drivers.inherit(self.node.drivers)
+        self.node, self._disk = successor.node, successor._disk
+        self.log_broker, self.usage_broker = successor.log_broker, successor.usage_broker
+        replaced, self.replaced = self.replaced, trio.Event()
+        assert replaced is not None
+        replaced.set()
 
     # -- the node
 
@@ -105,7 +130,7 @@ class Member(NodeBackend):
 
     @property
     def has_stopped(self) -> bool:
-        return self.node.halted is not None
+        return self.node.halted is not None and not self.is_rejoining
 
     def check_alive(self) -> None:
         readiness.check_alive(self.node)
@@ -127,8 +152,8 @@ class Member(NodeBackend):
         manager = self.node.machine.manager
         if manager is None:
             return self.now()
-        if (leadership := manager.leadership) is not None:
-            return leadership.clock.at(self.node.clock.monotonic())
+        if manager.leadership is not None or manager.clock.is_set:
+            return max(manager.clock.at(self.node.clock.monotonic()), manager.store.stamp)
         return max(self.now(), self.store.stamp)
 
     def entropy(self, size: int) -> bytes:
@@ -176,10 +201,20 @@ class Member(NodeBackend):
     # -- its life cycle
 
     async def wait_ready(self, timeout: float | None) -> None:
-        await readiness.wait_ready(self.node, timeout)
+        while True:
+            try:
+                return await readiness.wait_ready(self.node, timeout)
+            except Unavailable:
+                if not self.is_rejoining:
+                    raise
+            await with_timeout(self.wait_changed, timeout, None)
 
     async def wait_stopped(self) -> str:
-        return (await self.node.wait_halted()).reason
+        halted = await self.node.wait_halted()
+        while self.is_rejoining:
+            await self.wait_changed()
+            halted = await self.node.wait_halted()
+        return halted.reason
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> Backup:
         return await backup.write_backup(self.node, self.directory, path, stale=stale)
@@ -219,11 +254,16 @@ class Member(NodeBackend):
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
         if stale:
+            if self.node.machine.disk_refusal:
+                self.check_alive()  # the state is not just old, but may be wrong
             return question(self.node.store)
         return question(await self.node.barrier(timeout_s=READ_TIMEOUT_S))
 
     async def wait_changed(self) -> None:
-        await self.node.wait_changed()
+        if self.replaced is not None and self.is_rejoining:
+            await self.replaced.wait()
+        else:
+            await self.node.wait_changed()
 
     async def wait_until(
         self,

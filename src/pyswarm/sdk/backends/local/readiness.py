@@ -15,8 +15,10 @@ POLL_S = 0.01  # the polling interval for changes without a commit, such as a ne
 
 def check_alive(node: RunningNode) -> None:
     """Raise ``Unavailable`` if the node has stopped."""
-    if node.halted is not None:
-        raise Unavailable(f"this node has stopped: {node.halted.reason}")
+    if (halted := node.halted) is not None:
+        cause = f": {halted.error.message}" if halted.error is not None else ""
+        hint = halted.error.hint if halted.error is not None else ""
+        raise Unavailable(f"this node has stopped: {halted.reason}{cause}", hint=hint)
 
 
 async def wait_ready(node: RunningNode, timeout: float | None) -> None:

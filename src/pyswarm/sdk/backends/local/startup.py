@@ -76,17 +76,17 @@ def entered(settings: Settings, prepare: Prepare, wait: Wait) -> Startable[Membe
 async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIterator[Member]:
     """Run the node that ``prepare`` creates in this loop; the block begins after ``wait``."""
     with plain_errors():
-        async with _run_member(settings, prepare) as member:
+        callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
+        _check_clock(settings)
+        check_node_can_run()
+        async with run_prepared(settings, await prepare()) as member:
             await wait(member)
             yield member
 
 
 @asynccontextmanager
-async def _run_member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
-    callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
-    _check_clock(settings)
-    check_node_can_run()
-    prepared: PreparedNode = await prepare()
+async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncIterator[Member]:
+    """Run a prepared node with its background tasks for the duration of the block."""
     try:
         restore_commit_hint(prepared.machine, prepared.disk)
         async with (

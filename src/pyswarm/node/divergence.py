@@ -1,0 +1,85 @@
+"""Detects a manager whose state differs from that of the others, as after a bug or bad memory.
+
+From time to time the leader begins a *comparison* at its current version. Every manager computes
+the digest of its state at that version, in slices, and reports it. The digest of the majority is
+the verdict, which the leader then announces. A manager with another digest stops, even if it is the
+leader. Without a majority nobody stops, and the managers report a problem.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.raft import Configuration
+from pyswarm.store import Store
+from pyswarm.store.comparison import SlicedDigest
+
+DIVERGED = "diverged"
+"""The refusal that is stored on the disk of a manager whose state differs."""
+
+NO_MAJORITY = "none"
+"""The verdict if the digests differ and none has a majority."""
+
+FIRST_COMPARISON_CHECKS = 5
+"""The number of a new leader's checks, one in each second, before the first comparison."""
+
+PAUSE_MIN_CHECKS = 30
+"""The checks between two comparisons. One more is added for each slice of the digest, so that
+comparing takes about 0.2 % of a core however large the state is."""
+
+SLICE_PAUSE_S = 0.02
+
+
+def diverged_error(hint: str) -> FailedPrecondition:
+    """Return the error with which a manager stops if its state differs."""
+    return FailedPrecondition(
+        "this manager has stopped, because its copy of the swarm's state differs from that of the "
+        "majority of the managers; its files are kept",
+        hint=hint,
+        details={"refusal": DIVERGED},
+    )
+
+
+class OwnDigest:
+    """One manager's digest for one comparison."""
+
+    def __init__(self, comparison: tuple[int, int], version: int) -> None:
+        self.comparison = comparison  # the leader's term, and the comparison's number in it
+        self.version = version
+        self.digest: str = ""
+        self.slices: int = 0
+        self.is_pending: bool = True
+        self._sliced: SlicedDigest | None = None
+
+    def work(self, store: Store) -> None:
+        """Hash the next slice, once ``store`` has reached the version."""
+        if self._sliced is None:
+            if store.version < self.version:
+                return
+            # A later change of the swarm object may be a step of the clock, which alters objects
+            # without a trace in the history.
+            rows = store.rows_at(self.version) if store.swarm.version <= self.version else None
+            if rows is None:
+                self.is_pending = False
+                return
+            self._sliced = SlicedDigest(rows)
+        self.slices += 1
+        if (digest := self._sliced.step()) is not None:
+            self.digest, self.is_pending, self._sliced = digest, False, None
+
+
+def verdict_of(digests: Mapping[int, str], configuration: Configuration, *, is_final: bool) -> str:
+    """Return the right digest, given those of some members, or "" if it is not known.
+
+    A majority of the voters must have it. Unless no further digests are expected, so must a
+    majority of all members; then a majority of those that reported suffices.
+    """
+    counts = Counter(digests.values())
+    compared = len(digests) if is_final else len(configuration.members)
+    for digest, count in counts.items():
+        holders = [id for id, theirs in digests.items() if theirs == digest]
+        if configuration.has_quorum(holders) and 2 * count > compared:
+            return digest
+    return NO_MAJORITY if is_final and len(counts) > 1 else ""

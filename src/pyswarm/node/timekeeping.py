@@ -1,0 +1,102 @@
+"""Keeps cluster time close to the real date, without trusting any single host's wall clock.
+
+The leader collects the wall clocks of the voters, and moves cluster time only towards a time that a
+majority of them agrees on. There are two cases:
+
+- **Resuming.** A leader that has just started does not know how long the swarm was down. It skips
+  to the majority's time, and records that in ``Swarm.resumed_at`` if a lease or the memory of
+  answered calls could otherwise end early.
+- **Correcting.** If the majority's clocks keep differing from cluster time, the leader writes a
+  step of the clock. The stored times move with it (:mod:`pyswarm.store.clock_steps`), so that
+  durations in progress keep their length.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from math import inf
+
+from pyswarm.errors import SwarmError
+from pyswarm.model import replace
+from pyswarm.node.clock import ClusterClock
+from pyswarm.node.leadership import Leadership
+from pyswarm.orchestrator.reasons import because
+from pyswarm.raft import Configuration
+from pyswarm.store import Store, Transaction
+
+TOLERANCE_S = 5.0
+"""A wall clock that differs from cluster time by more than this is corrected for, or reported."""
+
+CORRECT_AFTER_S = 10.0
+"""How long the majority must differ from cluster time before it is corrected. That is less than the
+wait before a node reports a problem, so the hosts whose clocks are right report none."""
+
+UNRECORDED_SKIP_MAX_S = 30.0
+"""The margin in the lifetime of a request's record covers a skip of this length."""
+
+
+def agreed_step(aheads: Mapping[int, float], configuration: Configuration) -> float | None:
+    """Return the seconds by which cluster time must move, given how far each member's wall clock is
+    ahead of it. That is the least by which a majority of the voters is ahead or behind, or else
+    0.0. Return None if the clocks of too few voters are known."""
+    known = sorted(aheads[id] for id in configuration.voters if id in aheads)
+    if len(known) < (quorum := configuration.quorum):
+        return None
+    return max(known[-quorum], 0.0) + min(known[quorum - 1], 0.0)
+
+
+class Timekeeper:
+    """The decisions of one leader about cluster time."""
+
+    def __init__(self, leadership: Leadership, store: Store) -> None:
+        self._leadership = leadership
+        self._clock: ClusterClock = leadership.clock
+        self._store = store
+        self._differs_since = inf
+        self.is_writing: bool = False
+        """True until a change of the time is committed. Followers must not learn of it before."""
+
+    def review(self, step: float, now: float, *, is_sole_voter: bool) -> None:
+        """Act on the result of :func:`agreed_step`."""
+        if self.is_writing:
+            return
+        if not self._clock.is_set:
+            self._resume(max(step, 0.0))
+            step = min(step, 0.0)
+        # One host alone may have lost its date, and a step back would overwrite the stored times.
+        is_implausible = is_sole_voter and self._clock.at(now) + step < self._store.swarm.created_at
+        if abs(step) <= TOLERANCE_S or is_implausible:
+            self._differs_since = inf
+            return
+        self._differs_since = min(self._differs_since, now)
+        if now >= self._differs_since + CORRECT_AFTER_S and not self.is_writing:
+            self._differs_since = inf
+            self._write(step)
+
+    def _resume(self, skipped_s: float) -> None:
+        self._clock.skip(skipped_s)
+        self._clock.is_set = True
+        self._differs_since = -inf  # a time that lies in the future is corrected without delay
+        if skipped_s > UNRECORDED_SKIP_MAX_S or self._store.count("lock"):
+            self._write(0.0, skipped_s)
+
+    def _write(self, step: float, skipped_s: float = 0.0) -> None:
+        def done(_: object, error: SwarmError | None) -> None:
+            self.is_writing = False
+            if error is not None and not step:  # the skip counts only together with its record
+                self._clock.skip(-skipped_s)
+                self._clock.is_set = False
+
+        self.is_writing = True
+        self._leadership.submit_alone(partial(_set_clock, step=step), done)
+
+
+def _set_clock(tx: Transaction, step: float) -> None:
+    swarm = replace(
+        tx.swarm,
+        resumed_at=tx.now,
+        clock_steps=tx.swarm.clock_steps + step,
+        clock_rewound=tx.swarm.clock_rewound + max(-step, 0.0),
+    )
+    tx.update(swarm, because("clock-step", f"{step:+.0f}") if step else because("clock-resumed"))
