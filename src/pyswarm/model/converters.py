@@ -32,6 +32,7 @@ from uuid import UUID
 
 import attrs
 
+from pyswarm.model.aliases import field_name
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.round_trip import (
     ConversionError,
@@ -453,6 +454,18 @@ class _Field:
     is_required: bool
 
 
+_MEMBER_TAG = " not "
+"""Joins the class of a union's value and its other classes, as in ``Tape not Archive Disk``. A
+reader that lacks ``Tape`` then does not take it for an ``Archive``, but still reads a class that
+was merely renamed."""
+
+
+def _check_member(cls: type, data: Any) -> None:
+    name, _, others = untag(data)[0].partition(_MEMBER_TAG)
+    if cls.__name__ in others.split():
+        raise ConversionError(f"this was stored as {name}, which the type hint lacks")
+
+
 class _Record:
     """An attrs class or a dataclass. Fields that its constructor does not take are not stored."""
 
@@ -497,6 +510,7 @@ class _Record:
         }
 
     def read(self, data: Any) -> Any:
+        _check_member(self._cls, data)
         data = untag(data)[1]
         _expect(data, dict, self._cls.__name__)
         keywords = {}
@@ -534,6 +548,9 @@ class _TypedDict(_Record):
         return known | _Untyped(self._format).read(rest)
 
 
+_UNKNOWN_FIELD_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
+
+
 class _Model:
     """A Pydantic model, which converts itself. Fields go by their names, not their aliases, where
     Pydantic can read them that way (from version 2.11)."""
@@ -557,12 +574,19 @@ class _Model:
             raise
 
     def read(self, data: Any) -> Any:
+        _check_member(self._cls, data)
         try:
             plain, tags = split_tags(data)
             model = self._cls.model_validate_json(dumps(plain), **self._options)
         except ValueError as error:
             if not hasattr(error, "errors"):
                 raise
+            # A later version of the class may have stored fields that this one forbids.
+            if any(problem["type"] in _UNKNOWN_FIELD_ERRORS for problem in error.errors()):
+                with suppress(ValueError, TypeError):  # Pydantic has `extra` from version 2.12
+                    options = {"extra": "ignore", **self._options}
+                    model = self._cls.model_validate_json(dumps(plain), **options)
+                    return _with_details(model, data)
             with suppress(ConversionError, ValueError):
                 return self._read_fields(untag(data)[1])
             first = error.errors()[0]  # the text of the whole error would show the input
@@ -606,9 +630,9 @@ def _with_details(value: Any, tagged: Any) -> Any:
         return value
     if type(data) is dict and is_record(type(value)):
         for key, item in data.items():
-            field = getattr(value, key, None)
+            field = getattr(value, name := field_name(type(value), key), None)
             if (restored := _with_details(field, item)) is not field:
-                object.__setattr__(value, key, restored)
+                object.__setattr__(value, name, restored)
     elif type(data) is dict and isinstance(value, dict) and len(value) == len(data):
         for key, stored_key in zip(list(value), _sorted_keys(data), strict=True):
             value[key] = _with_details(value[key], data[stored_key])
@@ -694,6 +718,8 @@ class _Union:
         for cls, member in sorted(self._members, key=lambda pair: pair[0] is not type(value)):
             try:
                 data = call_at_step("", member.write, value)
+                if (tagged := self._with_member_tag(value, data)) is not None:
+                    return tagged
                 if not self._round_trips(data, value):
                     data = Tagged(type(value).__name__, untag(data)[1])
                     call_at_step("", check_same, value, call_at_step("", self.read, data))
@@ -706,6 +732,17 @@ class _Union:
                 if self._round_trips(data, value):
                     return data
         raise self._error(errors, value)
+
+    def _with_member_tag(self, value: Any, data: Any) -> Tagged | None:
+        """Tag a stored value of one of several classes with fields. Its fields alone would not
+        identify it to another version of those classes."""
+        if self._format != "json" or not is_record(type(value)):
+            return None
+        name = type(value).__name__
+        others = [cls.__name__ for cls, _ in self._members if is_record(cls)]
+        others = [other for other in others if other != name]
+        tagged = Tagged(name + _MEMBER_TAG + " ".join(others), untag(data)[1])
+        return tagged if others and self._round_trips(tagged, value) else None
 
     def _round_trips(self, data: Any, value: Any) -> bool:
         with suppress(ConversionError):
