@@ -71,6 +71,7 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     check_lock(name, request.ttl, request.limit)
     queue = queue_of(tx, name)
     lock = Lock(request.id, name, request.ttl, request.node_id, request.pid, limit=request.limit)
+    lock = replace(lock, rank=request.rank)
     must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
