@@ -18,6 +18,7 @@ from pyswarm.model.labels import Labels, has_label as has_label, label_matcher
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.model.states import Availability, Membership, NodeState, Role, TaskState
+from pyswarm.node.rotations import by_name
 from pyswarm.store import Reader
 from pyswarm.store.indexes import NAMED_KINDS
 
@@ -59,7 +60,7 @@ def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     if kind == "task":
         return list(filter(None, [task_named(reader, name)]))
     if kind in NAMED_KINDS:
-        obj = reader.by_name(kind, name)
+        obj = by_name(reader, kind, name)
         return [] if obj is None else [obj]
     return []
 

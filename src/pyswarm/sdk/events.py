@@ -233,7 +233,8 @@ def without_secrets(obj: Any) -> Any:
         root = _without_keys(obj.root_ca)
         return attrs.evolve(obj, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
     if isinstance(obj, Secret):
-        return attrs.evolve(obj, payload=None)
+        predecessors = obj.predecessors and attrs.evolve(obj.predecessors, digests=())
+        return attrs.evolve(obj, payload=None, predecessors=predecessors)
     return obj
 
 

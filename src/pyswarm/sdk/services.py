@@ -364,15 +364,28 @@ class Services(Collection[ServiceHandle], target="services"):
         name: str = "",
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
-        """Create the service, or update the one of that name to exactly this spec."""
-        wanted = spec_from_arguments(spec, name, options)
-        errors = (AlreadyExists, NotFound, OutOfSequence)  # the service was changed concurrently
-        return await retry_on_conflict(lambda: self._apply(wanted), errors)
+        """Create the service, or update the one of that name to exactly this spec.
 
-    async def _apply(self, spec: ServiceSpec) -> ServiceHandle:
-        current = await self._member.read(lambda store: store.by_name("service", spec.name))
+        There are two exceptions. An autoscaled service keeps its number of replicas, unless you
+        pass ``replicas`` or a whole spec. The name of a secret or config that was rotated stands
+        for its current version.
+        """
+        wanted = spec_from_arguments(spec, name, options)
+        has_word_as_mode = isinstance(options.get("mode", ""), str)
+        has_count = isinstance(spec, ServiceSpec) or "replicas" in options or not has_word_as_mode
+        errors = (AlreadyExists, NotFound, OutOfSequence)  # the service was changed concurrently
+        return await retry_on_conflict(lambda: self._apply(wanted, has_count), errors)
+
+    async def _apply(self, requested: ServiceSpec, has_count: bool) -> ServiceHandle:
+        def read(store: Reader) -> tuple[Service | None, ServiceSpec]:
+            service = store.by_name("service", requested.name)
+            return service, core.with_current_versions(store, requested, service and service.spec)
+
+        current, spec = await self._member.read(read)
         if current is None:
             return await self.create(spec)
+        if not has_count:
+            spec = core.with_autoscaled_replicas(spec, current)
         wanted = await resolve_references(self._member, core.with_force_count(spec, current.spec))
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
