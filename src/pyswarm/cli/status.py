@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -107,7 +108,7 @@ def _ports(service: Service) -> list[str]:
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit 1 if there is no leader, a node has a fault, or a service fails or lacks tasks.",
+    help="Exit 1 if there is no leader, or a node, service or object has a problem.",
 )
 @CONTROL
 @JSON
@@ -144,6 +145,8 @@ def _worker_status(node_status: Status) -> list[str]:
 def _swarm_status(cluster: Cluster, node_status: Status) -> list[str]:
     """Print the state of the swarm, and return its problems."""
     from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
+    from pyswarm.sdk.object_requests import object_problems
+    from pyswarm.sdk.sync import to_async
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     nodes = [node.value for node in cluster.nodes.list(stale=leader is None)]
@@ -155,6 +158,8 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> list[str]:
         problems.append(
             ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
         )
+    backend = to_async(cluster)._backend
+    problems += backend.loop.call(partial(object_problems, backend, stale=leader is None))
     stale = " (last known)" if leader is None else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
     keys = ("running", "wanted", "error", "reason")

@@ -26,6 +26,7 @@ from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES, node_problem, service_state, summarize
 from pyswarm.sdk.backends.protocols import NodeBackend, has_node, require, with_timeout
 from pyswarm.sdk.controllers import Controller, ControllerMetrics
+from pyswarm.sdk.object_requests import object_problems, stuck_objects
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
 from pyswarm.web.feed import DashboardSource
@@ -40,6 +41,7 @@ class Contents(NamedTuple):
     services: Sequence[Service]
     tasks: Sequence[Task]
     now: float
+    stuck_objects: Sequence[str] = ()
 
 
 class StatusCollector(Collector):
@@ -109,7 +111,8 @@ def collector(cluster: DashboardSource) -> StatusCollector:
             [handle.value for handle in await collection.list(stale=True)]
             for collection in (cluster.nodes, cluster.services, cluster.tasks)
         ]
-        return Contents(nodes, services, tasks, backend.cluster_time())
+        stuck = await object_problems(backend, stale=True)
+        return Contents(nodes, services, tasks, backend.cluster_time(), stuck)
 
     return StatusCollector(
         lambda: backend.loop.call(with_timeout, cluster.status, ASK_TIMEOUT_S),
@@ -122,7 +125,8 @@ def _contents(backend: NodeBackend) -> Contents | None:
     if not backend.is_manager:
         return None
     store, now = backend.store, backend.cluster_time()
-    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
+    stuck = stuck_objects(store.all("resource"), now)
+    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now, stuck)
 
 
 def exposition(
@@ -187,6 +191,9 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         healthy.add_metric((service.spec.name,), float(not is_unhealthy))
         running.add_metric((service.spec.name,), summary.running)
         wanted.add_metric((service.spec.name,), summary.wanted)
+    stuck = len(contents.stuck_objects)
+    is_healthy &= not stuck
+    yield _gauge("pyswarm_objects_stuck", "Objects that fail, hang or await a finalizer.", stuck)
     yield _gauge("pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", is_healthy)
     yield from (healthy, running, wanted)
 

@@ -38,6 +38,7 @@ from pyswarm.ioutil.paths import absolute_path
 from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
 from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.object_requests import object_problems
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import service_details, task_details, what_if
 from pyswarm.web.feed import Feed, FindCluster, message
@@ -162,6 +163,7 @@ class WebServer:
                 [handle.value for handle in await cluster.services.list(stale=True)],
                 [handle.value for handle in await cluster.tasks.list(stale=True)],
                 SystemClock().realtime(),
+                await object_problems(cluster._backend, stale=True),
             )
         return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
 
