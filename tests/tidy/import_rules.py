@@ -66,7 +66,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "network": VOCABULARY | {"model"},
     "docker.api": VOCABULARY | {"model", "store"},
     "compose": VOCABULARY | {"model", "document"},
-    "node": VOCABULARY | RING_0 | RING_1,
+    "node": VOCABULARY | RING_0 | RING_1 | {"typing_extensions"},  # for a TypeVar's default
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
     "docker": set(),
