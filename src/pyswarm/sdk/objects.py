@@ -8,9 +8,9 @@ not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar, cast
 
 from pyswarm.errors import (
     AlreadyExists,
@@ -20,13 +20,13 @@ from pyswarm.errors import (
     NotFound,
     OutOfSequence,
     UndecodableObject,
-    shown,
 )
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.model import Resource
+from pyswarm.model.labels import LabelFilter, Labels, label_matcher
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json
@@ -361,17 +361,16 @@ class Objects(ApiObject, Generic[S]):
 
     @local
     async def list(
-        self, *, label: str | Sequence[str] = (), stale: bool = False
+        self, *, label: LabelFilter = (), stale: bool = False
     ) -> builtins.list[ObjectHandle[S]]:
-        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
-        are alternatives."""
-        objects = await self._requests._list(self.kind, _label_filters(label), stale)
-        return [self._wrap(resource) for resource in objects]
+        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``, a
+        list of such alternatives, or a mapping of labels that must all be present."""
+        alternatives, matches = _label_filters(label)
+        objects = await self._requests._list(self.kind, alternatives, stale)
+        return [self._wrap(resource) for resource in objects if matches(resource.spec.labels)]
 
     @local_stream
-    def watch(
-        self, *, name: str | None = None, label: str | Sequence[str] = ()
-    ) -> Stream[ObjectChange[S]]:
+    def watch(self, *, name: str | None = None, label: LabelFilter = ()) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each existing object, followed by every change.
 
         The objects are listed at the start of an ``async with`` block, or else at the first read.
@@ -384,7 +383,7 @@ class Objects(ApiObject, Generic[S]):
         ``remove``.
         """
         name = None if name is None else checked_name(name).lower()
-        changes = _ChangeSource(self, name, _label_filters(label))
+        changes = _ChangeSource(self, name, _label_filters(label)[1])
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def __repr__(self) -> str:
@@ -418,25 +417,28 @@ def checked_name(name: str) -> str:
     return trimmed(name)
 
 
-def _label_filters(label: str | Sequence[str]) -> list[str]:
+def _label_filters(label: LabelFilter) -> tuple[list[str], Callable[[Labels], bool]]:
+    """Return alternatives by which a daemon of any release can preselect objects, and the exact
+    test of their labels. An empty filter selects all objects."""
     if isinstance(label, Mapping):
-        return [f"{key}={value}" for key, value in label.items()]
-    labels = [*label] if isinstance(label, Iterable) and not isinstance(label, str) else [label]
-    if not all(isinstance(label, str) for label in labels):
-        raise InvalidArgument(
-            f"label must be a string or a list of strings, not {shown(label)}",
-            hint='write label="key" or label="key=value"',
-        )
-    return labels
+        alternatives = [f"{key}={value}" for key, value in label.items()][:1]
+        matches = label_matcher(label)
+    else:
+        is_list = isinstance(label, Iterable) and not isinstance(label, str)
+        alternatives = [*label] if is_list else [cast("str", label)]
+        matches = label_matcher(alternatives)
+    return alternatives, matches if alternatives else lambda labels: True
 
 
 class _ChangeSource(Generic[S]):
     """The source of :meth:`Objects.watch`."""
 
-    def __init__(self, objects: Objects[S], name: str | None, labels: list[str]) -> None:
+    def __init__(
+        self, objects: Objects[S], name: str | None, labels: Callable[[Labels], bool]
+    ) -> None:
         self._objects = objects
         self._name = name
-        self._labels = labels
+        self._has_labels = labels
         self._updates = ObjectUpdates(objects._backend, objects.kind)
         self._mirror = core.ObjectMirror()
         self._changes: list[ObjectChange[S]] = []
@@ -477,8 +479,7 @@ class _ChangeSource(Generic[S]):
     def _matches(self, resource: Resource) -> bool:
         if self._name is not None and core.object_name(resource).lower() != self._name:
             return False
-        labels = resource.spec.labels
-        return not self._labels or any(core.has_label(labels, label) for label in self._labels)
+        return self._has_labels(resource.spec.labels)
 
     def close(self) -> None:
         self._updates.close()

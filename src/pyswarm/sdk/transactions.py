@@ -17,6 +17,7 @@ from pyswarm.exports import exported_by
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
+from pyswarm.model.labels import with_user_labels
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
@@ -263,7 +264,9 @@ class TransactionRequests(ApiObject, target="transactions"):
             case "update", "service", seen, wanted:
                 return await self._service_update(await self._check_unchanged(seen), wanted)
             case "update", kind, seen, labels:
-                return _PAYLOADS[kind][3](seen.id, seen.version, labels)
+                return _PAYLOADS[kind][3](
+                    seen.id, seen.version, with_user_labels(seen.spec.labels, labels)
+                )
             case "remove", kind, seen:
                 current = await self._check_unchanged(seen) if kind == "service" else seen
                 expected.append((kind, seen.id, current.version))
@@ -291,7 +294,7 @@ class TransactionRequests(ApiObject, target="transactions"):
             def network_id(name: str) -> str:
                 return str(getattr(store.by_name("network", name), "id", name))
 
-            spec = changed(current.spec, wanted, network_id=network_id)
+            spec = changed(current.spec, wanted, network_id=network_id, endpoint=current.endpoint)
             force_resolve = "image" in wanted
         spec, _ = await pin_image(
             self._member, spec, current=current.spec, force_resolve=force_resolve

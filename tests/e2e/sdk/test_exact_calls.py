@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,21 @@ async def test_a_label_mapping_needs_all_labels_and_a_list_any() -> None:
             await names(3)
 
 
+@dataclass
+class Flag:
+    is_on: bool = True
+
+
+async def test_a_label_mapping_narrows_lists_and_watches_of_objects() -> None:
+    async with one_node() as cluster:
+        flags, wanted = cluster.objects(Flag), {"team": "shop", "env": ""}
+        for name, team, env in (("a", "shop", "prod"), ("b", "bank", ""), ("c", "shop", "")):
+            await flags.create(name, Flag(), labels={"team": team, "env": env})
+        assert [flag.name for flag in await flags.list(label=wanted)] == ["c"]
+        async with flags.watch(label=wanted) as changes:
+            assert (await anext(aiter(changes))).name == "c"
+
+
 async def test_a_removal_finds_entries_that_the_swarm_has_resolved(monkeypatch, tmp_path) -> None:
     monkeypatch.chdir(tmp_path)
     async with one_node() as cluster:
@@ -128,7 +144,8 @@ async def test_new_labels_keep_taints_and_stack_membership(tmp_path: Path) -> No
         await cluster.stacks.deploy("shop", file)
         for collection in (cluster.services, cluster.secrets, cluster.configs):
             (handle,) = await collection.list()
-            await handle.update(labels={"old": "1"})
+            async with cluster.transaction() as tx:
+                getattr(tx, f"{handle.kind}s").update(handle, labels={"old": "1"})
             await handle.update(labels={"new": "1"})
             assert handle.spec.labels[NAMESPACE] == "shop" and "old" not in handle.spec.labels
         (node,) = await cluster.nodes.list()
