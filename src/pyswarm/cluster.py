@@ -117,6 +117,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         labels: Mapping[str, str] | None = None,
         own_thread: bool = False,
         own_process: bool = False,
+        python: str | os.PathLike[str] | None = None,
         tune_gc: bool = False,
         observer: sdk.Observer | None = None,
         raft: sdk.RaftConfig | None = None,

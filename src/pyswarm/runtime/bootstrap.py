@@ -31,6 +31,7 @@ from pyswarm.executors.ownership import check_unused
 from pyswarm.ids import new_id
 from pyswarm.ioutil.addresses import advertise_address, is_local_address, listen_address
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
+from pyswarm.ioutil.interpreter import checked_python
 from pyswarm.ioutil.loops import is_async
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
@@ -110,6 +111,7 @@ class Settings:
     make_executor: Callable[[], Executor] | None = None
     """Creates the executor once it is certain that the node will start. It is an alternative to
     ``executor``."""
+    python: str | None = attrs.field(default=None, converter=checked_python)
     advertise_addr: str | None = None
     listen_addr: str | None = None
     data_path_addr: str | None = None
@@ -142,6 +144,11 @@ class Settings:
         if self.data_path_addr is not None:
             data_path_address(self.data_path_addr)
         NodeDescription(hostname=self.name or "", engine_labels=self.labels)
+        if self.python is not None and (self.executor is not None or sys.platform != "linux"):
+            raise InvalidArgument(
+                "python applies only to own_process=True and to the default executor on Linux",
+                hint="pass it to the executor instead, as in ProcessExecutor(python=…)",
+            )
         if self.executor is not None:
             if isinstance(self.executor, type) or not isinstance(self.executor, Executor):
                 raise InvalidArgument(
@@ -230,7 +237,7 @@ def default_executor(settings: Settings) -> Executor:
     if sys.platform.startswith("linux"):
         from pyswarm.executors import ProcessExecutor
 
-        return ProcessExecutor(_tasks_directory(settings))
+        return ProcessExecutor(_tasks_directory(settings), python=settings.python)
     from pyswarm.executors import CallableExecutor
 
     return CallableExecutor()

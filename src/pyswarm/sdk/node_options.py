@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
@@ -49,6 +50,9 @@ class NodeOptions(SharedOptions, total=False):
     own_process: bool
     """Run the node in a child process, so that a busy application cannot delay it. The node gets
     a copy of each other option, so functions and classes in them must be importable."""
+    python: str | os.PathLike[str] | None
+    """The interpreter for ``own_process`` and for the default executor. The default is the one of
+    this process, which a frozen application does not have."""
     network: core.Transport | None
     """Connects the nodes: a ``MemoryNetwork`` within one process, or a ``TlsNetwork`` between
     hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr`` or an
