@@ -41,6 +41,7 @@ from pyswarm.model.round_trip import (
     check_same,
     is_model,
     is_record,
+    real_class,
 )
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
 from pyswarm.model.type_tags import (
@@ -131,6 +132,8 @@ def _unwrapped(hint: Any) -> Any:
         return _unwrapped(substitute(evaluate(origin.__value__, names), bound))
     if get_origin(hint) in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired):
         return _unwrapped(get_args(hint)[0])
+    if isinstance(hint, type):
+        return real_class(hint)
     return type(None) if hint is None else hint
 
 
@@ -143,7 +146,7 @@ def _tagged_unless(default: type, value: object, data: Any) -> Any:
     """Tag ``data`` with the class of ``value``, unless the reader would choose that anyway."""
     if type(value) is default or type(data) is Tagged:
         return data
-    return Tagged(type(value).__name__, data)
+    return Tagged(real_class(type(value)).__name__, data)
 
 
 def _plain(data: Any) -> Any:
@@ -178,8 +181,8 @@ _SCALARS: dict[type, _Form] = {
     Decimal: _Form((str, int, float), str),
     UUID: _Form((str,), str),
     PurePath: _Form((str,), str),
-    datetime: _iso_form(datetime),
-    date: _iso_form(date),
+    real_class(datetime): _iso_form(real_class(datetime)),
+    real_class(date): _iso_form(real_class(date)),
     time: _iso_form(time),
     timedelta: _Form((float, int), timedelta.total_seconds, lambda cls, data: cls(seconds=data)),
 }
@@ -191,7 +194,7 @@ _ALSO_ACCEPTED: dict[type, tuple[type, ...]] = {
     int: (bool,),
     float: (int, bool),
     bytes: (bytearray,),
-    date: (datetime,),
+    real_class(date): (real_class(datetime),),
     PurePath: (type(Path()), PurePosixPath),
 }
 """The built-in classes that type checkers accept in place of each key."""
@@ -209,7 +212,7 @@ class _Scalar:
         self._others = {cls.__name__: cls for cls in others if cls is not self._cls}
 
     def write(self, value: Any) -> Any:
-        if type(value) in self._others.values():
+        if self._others and real_class(type(value)) in self._others.values():
             return _tagged_unless(
                 self._cls, value, _converter(type(value), self._format).write(value)
             )
@@ -661,6 +664,7 @@ class _Untyped:
         cls = type(value)
         if cls is int or (cls is str and value.isascii()):  # the most common values
             return value
+        cls = real_class(cls)
         converter = _converter(cls, self._format)
         if isinstance(converter, _Untyped):
             raise ConversionError(
@@ -721,7 +725,7 @@ class _Union:
                 if (tagged := self._with_member_tag(value, data)) is not None:
                     return tagged
                 if not self._round_trips(data, value):
-                    data = Tagged(type(value).__name__, untag(data)[1])
+                    data = Tagged(real_class(type(value)).__name__, untag(data)[1])
                     call_at_step("", check_same, value, call_at_step("", self.read, data))
                 return data
             except ConversionError as error:

@@ -61,11 +61,17 @@ def is_record(cls: Any) -> bool:
     )
 
 
+def real_class(cls: type) -> Any:
+    """Return the class that ``cls`` stands for. freezegun replaces ``datetime`` and ``date`` by
+    subclasses, in every module and in the values that they create."""
+    return cls.__base__ if cls.__module__ == "freezegun.api" else cls
+
+
 def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = None) -> None:
     """Raise ``ConversionError`` unless ``back`` is equal to ``value`` and of the same type, at
     every depth. Values whose class is ``exempt`` are not compared."""
     cls = type(value)
-    if cls is not type(back):
+    if cls is not type(back) and real_class(cls) is not real_class(type(back)):
         if exempt is not None and exempt(cls):
             return
         raise ConversionError(f"this {cls.__name__} would be read back as {type(back).__name__}")
