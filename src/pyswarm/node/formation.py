@@ -407,7 +407,8 @@ def unanswered_peers_error(survey: Survey) -> SwarmError | None:
         listed = ", ".join(f"{addr} ({answer.detail})" for addr, answer in silent.items())
         return PeerUnreachable(
             f"waiting for these peers to answer: {listed}",
-            hint="start them, and check their addresses and the firewall",
+            hint="start them, and check their addresses and the firewall; behind a NAT, pass each "
+            "replica its public address as advertise_addr",
             details={"peers": list(silent)},
         )
     return None
