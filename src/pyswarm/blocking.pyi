@@ -29,6 +29,7 @@ from pyswarm.ioutil.observe import Observer
 from pyswarm.ipam.driver import IpamDriver
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
+from pyswarm.model.labels import LabelFilter
 from pyswarm.model.objects import Config
 from pyswarm.model.objects import Endpoint
 from pyswarm.model.objects import JobStatus
@@ -292,6 +293,9 @@ class Lease(SyncProxy):
 class ObjectRequests(SyncProxy):
     """Reads and writes objects as resources."""
 
+class ScalingRequests(SyncProxy):
+    """The requests of an autoscaler, in the node or in a daemon."""
+
 class Autoscaler(SyncProxy):
     """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
     service: ServiceHandle
@@ -413,6 +417,7 @@ class Cluster(Block[Cluster]):
         labels: Mapping[str, str] | None = None,
         own_thread: bool = False,
         own_process: bool = False,
+        python: str | PathLike[str] | None = None,
         tune_gc: bool = False,
         observer: Observer | None = None,
         raft: RaftConfig | None = None,
@@ -568,8 +573,8 @@ class Cluster(Block[Cluster]):
     def now(self) -> float:
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
-        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time. On
-        any node but the leader, it is as accurate as this host's clock.
+        Every ``created_at`` comes from this clock, which is virtual in a test with virtual time.
+        All managers agree on it; on a worker or a client, it is this host's clock.
         """
     def status(self) -> Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
@@ -647,8 +652,9 @@ class Cluster(Block[Cluster]):
         restore, and for a reader that is too slow: then list the objects and watch again.
         """
     def objects(self, cls: type[T_], *, kind: str | None = None) -> Objects[T_]:
-        """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
-        a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md.
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class,
+        a dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
+        :func:`pyswarm.kind`, or else to the name of the class. See docs/objects.md.
         """
     def transaction(self) -> Startable[ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
@@ -689,6 +695,9 @@ class Cluster(Block[Cluster]):
         seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
         each change with its reason. If the rule raises, this is logged and the service stays as it
         is.
+
+        From now on, ``services.apply`` and stack deployments keep the service's number of replicas
+        unless they name one.
         """
     def lock(
         self,
@@ -753,7 +762,9 @@ class Cluster(Block[Cluster]):
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
-        ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
+        ``concurrency`` calls run at once, and one for each object. If replicas of several releases
+        run, one with the latest version of ``cls`` is active, and among those one with
+        ``finalize``. See docs/orchestrators.md.
         """
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -856,6 +867,9 @@ class Cluster(Block[Cluster]):
 class Controller(Singleton):
     """The state of a controller in this process, as :meth:`Cluster.controller` returns it."""
     @property
+    def is_active(self) -> bool:
+        """Whether this process currently holds the lock and reconciles the objects."""
+    @property
     def metrics(self) -> ControllerMetrics:
         """The state of the queue, and the counts of calls. Any thread may read this."""
 
@@ -877,7 +891,8 @@ class Handle(SyncProxy, Generic[T__]):
 class Collection(SyncProxy, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
     def get(self, reference: str, *, stale: bool = False) -> H:
-        """Return the object with this id, name or unique prefix of an id.
+        """Return the object with this id, name or unique prefix of an id. A prefix must have at
+        least six characters, so that a name which does not exist selects nothing.
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """
@@ -898,8 +913,11 @@ class ObjectHandle(SyncProxy, Generic[S]):
     @property
     def spec(self) -> S:
         """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
-        does not fit the class.
+        does not fit the class, or has a later version.
         """
+    @property
+    def class_version(self) -> int:
+        """The version of the class in whose form the spec is stored; see :func:`kind`."""
     @property
     def labels(self) -> Mapping[str, str]:
         """The object's labels."""
@@ -953,7 +971,8 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
-        object. A new status is no conflict.
+        object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
+        version than the class, or if it is not clear which list item keeps such a field.
         """
     def remove(self, *, force: bool = False) -> None:
         """Remove the object and everything that it owns.
@@ -975,6 +994,26 @@ class Objects(SyncProxy, Generic[S]):
         labels: Mapping[str, str] | None = None,
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
+    def hold(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str = 10.0,
+        timeout: float | None = None,
+    ) -> Startable[HeldObject[S]]:
+        """Create an object that exists only during the block, for presence and service discovery.
+
+        If this process dies, the swarm removes the object after ``ttl`` seconds, with everything
+        that it owns. If its lease cannot be renewed or someone removes the object, the block is
+        cancelled and raises ``LeaseLost``. Blocking code cannot be cancelled, and polls
+        ``is_held``.
+
+        While another block holds the name, callers wait in order of arrival. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once. It raises
+        ``AlreadyExists`` if the name belongs to an object that is not held.
+        """
     def apply(
         self,
         name: str,
@@ -990,18 +1029,13 @@ class Objects(SyncProxy, Generic[S]):
     def list(
         self,
         *,
-        label: str | Sequence[str] = (),
+        label: LabelFilter = (),
         stale: bool = False,
     ) -> builtins.list[ObjectHandle[S]]:
-        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
-        are alternatives.
+        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``, a
+        list of such alternatives, or a mapping of labels that must all be present.
         """
-    def watch(
-        self,
-        *,
-        name: str | None = None,
-        label: str | Sequence[str] = (),
-    ) -> Stream[ObjectChange[S]]:
+    def watch(self, *, name: str | None = None, label: LabelFilter = ()) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each existing object, followed by every change.
 
         The objects are listed at the start of an ``async with`` block, or else at the first read.
@@ -1147,8 +1181,9 @@ class NodeHandle(Handle[Node]):
     def untaint(self, name: str) -> None:
         """Remove a taint. Nothing happens if the node does not have it."""
     def update(self, **fields: Unpack[NodeChanges]) -> None:
-        """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
-        ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``.
+        """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
+        New labels replace the old ones, but taints and other settings stay. Raises
+        ``InvalidArgument``, ``FailedPrecondition``.
         """
     def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
@@ -1177,6 +1212,16 @@ class ObjectChange(ObjectHandle[S]):
     action: Literal['create', 'update', 'remove']
     after_gap: bool
 
+class HeldObject(ObjectHandle[S]):
+    """An object that exists for as long as the block of :meth:`Objects.hold`."""
+    @property
+    def is_held(self) -> bool:
+        """Whether this block still holds the object. Once false, it stays false."""
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has.
+        """
+
 class SecretHandle(Handle[Secret]):
     """One secret, without its payload."""
     spec: SecretSpec
@@ -1185,7 +1230,7 @@ class SecretHandle(Handle[Secret]):
     updated_at: float
     owner: str
     def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels. Nothing else of a secret can change."""
+        """Replace the labels; a secret of a stack stays in it. Nothing else can change."""
     def remove(self) -> None:
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
 
@@ -1199,7 +1244,7 @@ class ConfigHandle(Handle[Config]):
     def data(self, *, stale: bool = False) -> bytes:
         """Return the payload: configs are not secret. With ``stale``, no leader is needed."""
     def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels. Nothing else of a config can change."""
+        """Replace the labels; a config of a stack stays in it. Nothing else can change."""
     def remove(self) -> None:
         """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
 
@@ -1367,7 +1412,12 @@ class Services(Collection[ServiceHandle]):
         name: str = '',
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
-        """Create the service, or update the one of that name to exactly this spec."""
+        """Create the service, or update the one of that name to exactly this spec.
+
+        There are two exceptions. An autoscaled service keeps its number of replicas, unless you
+        pass ``replicas`` or a whole spec. The name of a secret or config that was rotated stands
+        for its current version.
+        """
 
 class StackHandle(Handle[DeployedStack]):
     """One stack: all objects that have its label."""
