@@ -32,7 +32,7 @@ _wall_offsets: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 """For each ``MockClock``, the Unix time at which it showed 0."""
 
 
-def _unfrozen(name: str) -> Callable[[], float]:
+def unfrozen(name: str) -> Callable[[], float]:
     """Return the function ``name`` of the ``time`` module, as it is without freezegun."""
     function: Callable[[], float] = getattr(time, name)
     if getattr(function, "__module__", "") == "freezegun.api":
@@ -42,12 +42,12 @@ def _unfrozen(name: str) -> Callable[[], float]:
 
 def monotonic() -> float:
     """Return the real ``time.monotonic()``."""
-    return _unfrozen("monotonic")()
+    return unfrozen("monotonic")()
 
 
 def perf_counter() -> float:
     """Return the real ``time.perf_counter()``."""
-    return _unfrozen("perf_counter")()
+    return unfrozen("perf_counter")()
 
 
 def wall_time() -> float:
@@ -56,7 +56,7 @@ def wall_time() -> float:
     if escape_hatch is not None and escape_hatch.is_travelling():
         with suppress(ValueError):  # another thread has just ended the travel
             return float(escape_hatch.time.time())
-    return _unfrozen("time")()
+    return unfrozen("time")()
 
 
 def simulated_clock() -> Any:
@@ -101,7 +101,7 @@ class SystemClock:
         clock = self._simulated = simulated_clock()
         self._wall_offset: float = getattr(clock, "wall_offset", 0.0)
         if clock is None and type(self).monotonic is SystemClock.monotonic:
-            vars(self)["monotonic"] = _unfrozen("monotonic")  # a request reads it a dozen times
+            vars(self)["monotonic"] = unfrozen("monotonic")  # a request reads it a dozen times
         if clock is not None and not self._wall_offset:
             self._wall_offset = _wall_offsets.setdefault(clock, wall_time() - clock.current_time())
 
@@ -110,23 +110,6 @@ class SystemClock:
 
     def realtime(self) -> float:
         return wall_time() if self._simulated is None else self._wall_offset + self.monotonic()
-
-
-class RealTrioClock:
-    """A clock for a trio loop that, unlike trio's own, keeps running under freezegun."""
-
-    def __init__(self, now: float = 100_000.0) -> None:
-        self._read = _unfrozen("perf_counter")
-        self._offset = now - self._read()
-
-    def start_clock(self) -> None:
-        """Do nothing."""
-
-    def current_time(self) -> float:
-        return self._offset + self._read()
-
-    def deadline_to_sleep_time(self, deadline: float) -> float:
-        return deadline - self.current_time()
 
 
 LAG_WARNING_INTERVAL_S = 10.0

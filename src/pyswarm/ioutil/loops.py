@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
@@ -30,10 +29,11 @@ import trio
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork, greenlets
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
-from pyswarm.ioutil.clock import RealTrioClock, simulated_clock
+from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
+from pyswarm.ioutil.trio_clock import RealTrioClock, keep_clock_running
 from pyswarm.ioutil.wsgi_servers import adapt_to_server
 
 T = TypeVar("T")
@@ -251,10 +251,7 @@ class TrioLoop(Loop):
         self._token = trio.lowlevel.current_trio_token()
         self._thread_id = threading.get_ident()
         _trio_loop.set(self)
-        if "freezegun" in sys.modules:
-            from pyswarm.ioutil.virtual_clock import keep_clock_running
-
-            keep_clock_running()
+        keep_clock_running()
 
     @property
     def is_running(self) -> bool:
@@ -369,7 +366,7 @@ class LoopThread(BackgroundLoop):
 
     def _main(self) -> None:
         try:
-            trio.run(self._serve_until_stopped, clock=cast("trio.abc.Clock", RealTrioClock()))
+            trio.run(self._serve_until_stopped, clock=RealTrioClock())
         finally:
             self._thread_id = 0  # a later thread may get the same id
             self._has_ended = True

@@ -9,7 +9,7 @@ Under a ``VirtualEventLoop``, the trio loop is a :class:`VirtualGuest`, and its 
 time passes.
 
 trio offers no public way to replace the clock of a running loop or to fix its order of tasks. This
-is the only module that uses trio's internals, and it refuses a version that lacks them.
+module uses trio's internals for that, and it refuses a version that lacks them.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ import trio.testing
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unimplemented
-from pyswarm.ioutil.clock import RealTrioClock
 from pyswarm.ioutil.determinism import deterministic, report_wrong_loop
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.waiter import Wakeup
@@ -75,13 +74,6 @@ def spin_step(rounds: int) -> float:
     minute after 200,000.
     """
     return 0.0 if rounds < SPIN_ROUNDS else min(3 * rounds**2 / 50_000**3, SPIN_STEP_MAX_S)
-
-
-def keep_clock_running() -> None:
-    """Replace the default clock of the current loop, which freezegun would stop."""
-    runner = _trio.GLOBAL_RUN_CONTEXT.runner
-    if type(runner.clock).__name__ == "SystemClock":
-        runner.clock = RealTrioClock(runner.clock.current_time())
 
 
 class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
