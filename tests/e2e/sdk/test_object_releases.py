@@ -103,6 +103,19 @@ async def test_a_removal_waits_while_the_release_with_the_finalizer_is_down():
         assert (finalized, await names(databases)) == (["early"], [])
 
 
+async def test_a_controller_that_knows_no_ranks_cannot_skip_a_waiting_finalizer():
+    async with one_node() as (swarm, cluster), cluster.lock("controller/Database") as lease:
+        db = await cluster.objects(Database).create("orders", Database())
+        async with cluster.controller(Database, nothing, finalize=nothing):
+            await swarm.advance(1)
+            requests = lease.cluster.objects(Database)._requests  # as in earlier releases
+            await requests._set_finalizer("Database", False)
+            await db.remove()
+            with pytest.raises(FailedPrecondition, match="newer controller"):
+                await requests._remove(db.id, True)
+            assert await names(cluster.objects(Database)) == ["orders"]
+
+
 @pytest.mark.parametrize("overlaps", [False, True])
 async def test_a_later_release_can_drop_the_finalizer(overlaps):
     async with one_node() as (swarm, cluster):
