@@ -13,7 +13,7 @@ from math import inf
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node import divergence
-from pyswarm.node.clock import ClusterClock
+from pyswarm.node.clock import ClockReading, ClusterClock
 from pyswarm.node.divergence import DIVERGED, NO_MAJORITY, OwnDigest
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.messages import ManagerCheck, ManagerReport
@@ -81,10 +81,12 @@ class ManagerChecks:
             own.work(store)
             self._slice_at = now + divergence.SLICE_PAUSE_S if own.is_pending else inf
         if (leader := self._leader) is not None and now >= leader.check_at:
-            leader.check_at = now + self._period_s
+            # Requests wait until the time is known, so a lost message must not cost a whole period.
+            leader.check_at = now + self._period_s / (1 if self._clock.is_set else 10)
             if store.has_swarm and store.swarm.format >= CHECKS_FORMAT:
                 self._review_time(leader, now)
-                self._review_digests(leader, store, now)
+                if self._clock.is_set:
+                    self._review_digests(leader, store, now)
                 self._send_checks(leader, store, members, now)
         self._update_due_at()
 
@@ -107,8 +109,7 @@ class ManagerChecks:
 
     def on_check(self, leader: ManagerAddress, check: ManagerCheck, now: float) -> None:
         """Answer a check from the current leader."""
-        if check.time:
-            self._clock.set(check.time, check.clock_steps, check.term, now)
+        self._clock.set(check.reading, now)
         comparison, own = (check.term, check.comparison), self._own
         if check.comparison and check.format == FORMAT:  # other versions may hash differently
             if own is None or own.comparison < comparison:
@@ -118,7 +119,8 @@ class ManagerChecks:
                 self._accept_verdict(check.verdict)
         digest = own.digest if own is not None and own.comparison == comparison else ""
         wall = self._clock.wall(self._clock.at(now))
-        report = ManagerReport(check.term, check.sent_at, wall, check.comparison, digest)
+        reading = self._clock.reading(now)
+        report = ManagerReport(check.term, check.sent_at, wall, reading, check.comparison, digest)
         self._out.send(leader.node_id, leader.addr, report)
 
     # -- on the leader
@@ -148,6 +150,7 @@ class ManagerChecks:
         if report.digest and own is not None and own.comparison == (report.term, report.comparison):
             leader.digests[member_id] = report.digest
         if not self._clock.is_set:
+            leader.timekeeper.adopt(report.reading, now)
             self._review_time(leader, now)
 
     def _review_time(self, leader: _LeaderChecks, now: float) -> None:
@@ -187,12 +190,10 @@ class ManagerChecks:
     def _send_checks(
         self, leader: _LeaderChecks, store: Store, members: dict[int, ManagerAddress], now: float
     ) -> None:
-        is_time_known = self._clock.is_set and not leader.timekeeper.is_writing
         check = ManagerCheck(
             leader.term,
             now,
-            self._clock.at(now) if is_time_known else 0.0,
-            store.swarm.clock_steps,
+            ClockReading() if leader.timekeeper.is_writing else self._clock.reading(now),
             FORMAT,
             *((0, 0) if self._own is None else (self._own.comparison[1], self._own.version)),
             leader.verdict,

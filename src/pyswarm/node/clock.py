@@ -12,12 +12,24 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.durations import LONG, Durations, Histogram
+from pyswarm.model.value import value
 from pyswarm.store import Change, Store
 
 
 def earlier(one: float | None, other: float) -> float:
     """Return the earlier of two deadlines, of which the first may be None."""
     return other if one is None or other < one else one
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class ClockReading:
+    """Cluster time as one manager passes it to another. ``term`` is that of the leader from which
+    it comes, or 0 if the time is not known. ``time`` is without ``Swarm.clock_steps``, because the
+    recipient may have applied more or fewer of them."""
+
+    term: int = 0
+    time: float = 0.0
 
 
 class ClusterClock:
@@ -44,14 +56,22 @@ class ClusterClock:
         if term > self._term or store.stamp - now > self._offset:
             self._offset, self._term = store.stamp - now, max(term, self._term)
 
-    def set(self, time: float, steps: float, term: int, now: float) -> None:
-        """Take over the ``time`` of the leader of ``term``, whose swarm has these ``steps``."""
-        self._offset = time - steps + self._steps - now
-        self._term, self.is_set = term, True
+    def reading(self, now: float) -> ClockReading:
+        """Return the time for another manager."""
+        return (
+            ClockReading(self._term, self.at(now) - self._steps) if self.is_set else ClockReading()
+        )
+
+    def set(self, reading: ClockReading, now: float) -> None:
+        """Take over another manager's time, unless this clock already follows a later leader."""
+        if reading.term and reading.term >= self._term:
+            self._offset = reading.time + self._steps - now
+            self._term, self.is_set = reading.term, True
 
     def lead(self, store: Store, term: int, now: float) -> None:
         """Become the source of cluster time for ``term``."""
         self._offset, self._term = max(self._offset, store.stamp - now), term
+        self.is_set = True
 
     def skip(self, seconds: float) -> None:
         """Move forward by time that has passed while no manager ran."""

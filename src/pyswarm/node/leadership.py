@@ -2,7 +2,8 @@
 
 A leadership begins when the no-op entry of its term is applied, because the store then has
 everything that was committed before. Every reconciler is rebuilt from the store, and every node is
-expected to open a new session. When the leader steps down, all of this is dropped, and waiting
+expected to open a new session. No turn opens before cluster time is known
+(:mod:`pyswarm.node.timekeeping`). When the leader steps down, all of this is dropped, and waiting
 requests fail. No state here has to survive, because all of it can be rebuilt from the store.
 
 A leader appends one entry at a time, and only from this module: either a turn (a batch of requests,
@@ -164,7 +165,7 @@ class Leadership:
         self._now = self._started_at = self._turn_began_at = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
-        self._lock_timers.sync_with_store(store, now, clock.at(now) if clock.is_set else None)
+        self._lock_timers.sync_with_store(store, now)
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
         self._built_in_this_step = False
@@ -313,6 +314,10 @@ class Leadership:
             Work(lambda tx: control.run(tx, body, self._context), done or _ignore_outcome)
         )
 
+    def shorten_leases(self, now: float) -> None:
+        """Count each lease from the stamp of its last renewal, now that cluster time is certain."""
+        self._lock_timers.sync_with_store(self._store, now, self.clock.at(now))
+
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
         """Queue the leader's own write as the next turn, which no other work will share."""
         self._solitary = Work(run, done)
@@ -371,7 +376,7 @@ class Leadership:
         self._now = now
         if self._demotions:
             self._submit_confirmed_demotions()
-        if self._turn is not None:
+        if self._turn is not None or not self.clock.is_set:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.submit_internal(SetNodeStates(silent))
@@ -647,6 +652,8 @@ class Leadership:
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline of a reconciler or a session."""
+        if not self.clock.is_set:
+            return None
         is_deciding = self._deciding is not None and self._replica.transferee is None
         if self._supervisor.unbuilt or is_deciding:
             return self._now

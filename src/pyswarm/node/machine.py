@@ -654,7 +654,7 @@ class NodeMachine:
         self._forwarder.close()
         self.halted = True
         if error is not None:
-            self._out.observe("node.failed", "critical", error=str(error))
+            self._out.observe("node.failed", "error", error=str(error))
         self._out.add(Halted(reason, error))
 
 

@@ -190,8 +190,9 @@ class Manager:
         if message.term != self.replica.term:
             return
         if isinstance(message, ManagerReport):
-            if (member_id := self.member_id_of(peer.node_id)) is not None:
-                self.checks.on_report(member_id, message, now)
+            for id, member in self._addresses_by_member().items():
+                if member.node_id == peer.node_id:
+                    self.checks.on_report(id, message, now)
         elif (leader := self.leader) is not None and leader.node_id == peer.node_id:
             self.checks.on_check(peer, message, now)
 
@@ -483,11 +484,14 @@ class Manager:
 
     def _begin_leadership(self) -> None:
         term, store, clock = self.replica.term, self.store, self.clock
-        clock.lead(store, term, self._now)
+        is_timed = clock.is_set
         if not store.has_swarm or store.swarm.format < CHECKS_FORMAT:
             # No other manager's clock can be consulted.
             clock.skip(max(self._now + self._wall_offset - clock.at(self._now), 0.0))
-            clock.is_set = not store.has_swarm
+            clock.lead(store, term, self._now)
+            is_timed = False
+        elif is_timed:
+            clock.lead(store, term, self._now)
         self.leadership = Leadership(
             self.config,
             self.replica,
@@ -499,6 +503,8 @@ class Manager:
             times=self.times,
             lock_timers=self._lock_timers,
         )
+        if is_timed:
+            self.leadership.shorten_leases(self._now)
         self.checks.begin_leading(self.leadership, store, self._now)
         self.has_changed = True
         self.out.observe("leader.elected", term=term)

@@ -19,6 +19,7 @@ from pyswarm.model.requests import SetAttachments
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.value import value
+from pyswarm.node.clock import ClockReading
 from pyswarm.raft import Message
 
 
@@ -59,15 +60,14 @@ class StopNotice:
 class ManagerCheck:
     """The leader's request to compare clocks and states; see :mod:`pyswarm.node.checks`.
 
-    ``sent_at`` is the leader's monotonic time, and ``time`` is cluster time, or 0.0 while it is not
-    known. ``comparison`` numbers the comparisons of the state in this term from 1; the current one
-    is about ``version``, and ``verdict`` is the majority's digest once that is known.
+    ``sent_at`` is the leader's monotonic time. ``comparison`` numbers the comparisons of the state
+    in this term from 1; the current one is about ``version``, and ``verdict`` is the majority's
+    digest once that is known.
     """
 
     term: int
     sent_at: float
-    time: float
-    clock_steps: float
+    reading: ClockReading
     format: int
     comparison: int
     version: int
@@ -78,11 +78,12 @@ class ManagerCheck:
 @frozen(weakref_slot=False)
 class ManagerReport:
     """A member's answer to a ``ManagerCheck``, with its wall clock and, once computed, its
-    digest."""
+    digest. For a leader that has just started, ``reading`` is the member's cluster time."""
 
     term: int
     sent_at: float
     wall: float
+    reading: ClockReading
     comparison: int
     digest: str
 

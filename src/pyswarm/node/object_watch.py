@@ -77,6 +77,8 @@ class ObjectCursor:
         with suppress(Compacted):
             if (updates := self._follow(store)) or store is self._store:
                 return updates
+        if store.has_swarm and store.swarm.id != self._log.partition("/")[0]:
+            return self._start(store, epoch)  # the replica has moved to another swarm
         return self._resume(store, self._watch.version)
 
     def close(self) -> None:

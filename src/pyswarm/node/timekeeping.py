@@ -3,9 +3,10 @@
 The leader collects the wall clocks of the voters, and moves cluster time only towards a time that a
 majority of them agrees on. There are two cases:
 
-- **Resuming.** A leader that has just started does not know how long the swarm was down. It skips
-  to the majority's time, and records that in ``Swarm.resumed_at`` if a lease or the memory of
-  answered calls could otherwise end early.
+- **Resuming.** A leader that has just started takes the time from a member that has kept running.
+  If there is none, nobody knows how long the swarm was down. The leader then skips to the
+  majority's time, and records that in ``Swarm.resumed_at`` if a lease or the memory of answered
+  calls could otherwise end early.
 - **Correcting.** If the majority's clocks keep differing from cluster time, the leader writes a
   step of the clock. The stored times move with it (:mod:`pyswarm.store.clock_steps`), so that
   durations in progress keep their length.
@@ -19,7 +20,7 @@ from math import inf
 
 from pyswarm.errors import SwarmError
 from pyswarm.model import replace
-from pyswarm.node.clock import ClusterClock
+from pyswarm.node.clock import ClockReading, ClusterClock
 from pyswarm.node.leadership import Leadership
 from pyswarm.orchestrator.reasons import because
 from pyswarm.raft import Configuration
@@ -57,12 +58,20 @@ class Timekeeper:
         self.is_writing: bool = False
         """True until a change of the time is committed. Followers must not learn of it before."""
 
+    def adopt(self, reading: ClockReading, now: float) -> None:
+        """Continue from a member's reading of cluster time, if this leader has none."""
+        if not self._clock.is_set:
+            self._clock.set(reading, now)
+            if self._clock.is_set:
+                self._clock.lead(self._store, self._leadership.term, now)
+                self._leadership.shorten_leases(now)
+
     def review(self, step: float, now: float, *, is_sole_voter: bool) -> None:
         """Act on the result of :func:`agreed_step`."""
         if self.is_writing:
             return
         if not self._clock.is_set:
-            self._resume(max(step, 0.0))
+            self._resume(max(step, 0.0), now)
             step = min(step, 0.0)
         # One host alone may have lost its date, and a step back would overwrite the stored times.
         is_implausible = is_sole_voter and self._clock.at(now) + step < self._store.swarm.created_at
@@ -74,9 +83,9 @@ class Timekeeper:
             self._differs_since = inf
             self._write(step)
 
-    def _resume(self, skipped_s: float) -> None:
+    def _resume(self, skipped_s: float, now: float) -> None:
         self._clock.skip(skipped_s)
-        self._clock.is_set = True
+        self._clock.lead(self._store, self._leadership.term, now)
         self._differs_since = -inf  # a time that lies in the future is corrected without delay
         if skipped_s > UNRECORDED_SKIP_MAX_S or self._store.count("lock"):
             self._write(0.0, skipped_s)

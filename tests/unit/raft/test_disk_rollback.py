@@ -167,3 +167,65 @@ def test_reply_about_an_earlier_start_does_not_signal_a_rollback() -> None:
     cluster = group()
     cluster[3].step(StartReply(3, 1, 0, EPOCH, 12345, False))
     assert not cluster[3].has_outdated_disk
+
+
+def start_alone(cluster: LocalRaft, id: int, times: int) -> None:
+    """A supervisor restarts the member again and again while it reaches nobody."""
+    for _ in range(times):
+        cluster.restart(id)
+        cluster.settle(id)
+        cluster.messages.clear()
+        cluster.crash(id)
+
+
+def test_restarts_do_not_raise_a_copy_above_the_start_that_its_peers_know() -> None:
+    cluster = group()
+    put_back(cluster, 3)
+    start_alone(cluster, 3, times=5)
+    cluster.restart(3)
+    cluster.stabilize()
+    assert cluster[3].has_outdated_disk
+
+
+def test_restarts_without_an_answer_are_not_mistaken_for_a_rollback() -> None:
+    cluster = group()
+    cluster.crash(3)
+    start_alone(cluster, 3, times=5)
+    cluster.restart(3)
+    cluster.tick_all(20)
+    cluster.elect(3)
+    assert cluster[3].role is Role.LEADER
+
+
+def test_refused_disk_stays_refused_when_no_peer_is_there_to_refuse_it() -> None:
+    cluster = group()
+    put_back(cluster, 3)
+    cluster.restart(3)
+    cluster.stabilize()
+    for id in (1, 2, 3):
+        cluster.crash(id)
+    cluster.restart(3)
+    assert cluster[3].disk_refusal == "outdated"
+    cluster[3].campaign()
+    cluster.tick_all(60, ids=(3,))
+    assert cluster[3].role is Role.FOLLOWER
+
+
+def test_copy_does_not_vote_for_a_peer_whose_answer_is_still_missing() -> None:
+    cluster = group()
+    put_back(cluster, 3)
+    cluster.restart(3)
+    for _ in range(20):  # the time in which it waits for all answers passes
+        cluster[3].tick()
+    cluster.settle(3)
+    cluster.messages.clear()
+    cluster[3].step(VoteRequest(3, 2, 99, EPOCH, 99, 99, transfer=True))
+    cluster.settle(3)
+    assert not [one for one in cluster.messages if isinstance(one, VoteReply)]
+
+
+def test_copy_of_a_sole_voter_is_detected_by_later_commits() -> None:
+    cluster = LocalRaft(1, counts_starts=True)
+    cluster.elect(1)
+    cluster[1].step(AppendEntries(1, 2, 1, EPOCH, 0, 0, (), commit=cluster[1].last_index + 1))
+    assert cluster[1].has_outdated_disk

@@ -25,6 +25,7 @@ from pyswarm.model.session import (
     SessionRefused,
     StatusRecorded,
 )
+from pyswarm.node.clock import ClockReading
 from pyswarm.node.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -96,8 +97,8 @@ MANAGERS: list[Any] = [
     RaftPacket(VoteRequest(1, 2, 9, 0, 5, 5)),
     ForwardRequest(1, Request("id", CreateService(service_spec("web", image="web")), ME)),
     ForwardReply(1, None, Unavailable("no")),
-    ManagerCheck(1, 1.0, 2.0, 0.0, 5, 1, 7, ""),
-    ManagerReport(1, 1.0, 2.0, 1, "digest"),
+    ManagerCheck(1, 1.0, ClockReading(1, 2.0), 5, 1, 7, ""),
+    ManagerReport(1, 1.0, 2.0, ClockReading(), 1, "digest"),
     SessionOpened("s", 5.0, Node("w"), ()),
     HeartbeatAnswer("s", 5.0),
     SessionChanged("s", Node("w"), ()),

@@ -175,33 +175,36 @@ class ReplicaStartup:
 
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
-        self._member, self._is_started, member.replaced = member, False, trio.Event()
+        self._is_started = False
         await member.nursery.start(self._run, member)
 
     async def _run(self, member: Member, *, task_status: trio.TaskStatus[None]) -> None:
-        """Look after the node, and replace it whenever its disk is refused."""
+        """Look after the node of ``member``, and replace it whenever its disk is refused."""
+        current = member
 
         def on_ready() -> None:
+            if current is not member:
+                member.continue_with(current)
             if not self._is_started:
                 self._is_started, self._deadline = True, math.inf
                 task_status.started()
 
         try:
-            await self._supervise(member, on_ready)
+            await self._supervise(current, on_ready)
             while True:
-                await member.release_node()
+                await current.release_node()
                 prepared = await self._prepare_until_deadline()
-                async with run_prepared(self.settings, prepared) as successor:
-                    member.continue_with(successor)
-                    await self._supervise(member, on_ready)
+                async with run_prepared(self.settings, prepared) as current:
+                    await self._supervise(current, on_ready)
         finally:
-            if member.is_rejoining and self.settings.executor is not None:
+            if current.is_rejoining and self.settings.executor is not None:
                 with trio.CancelScope(shield=True):  # it was kept open for a successor
-                    await member.node.ended.wait()
+                    await current.node.ended.wait()
                     await self.settings.executor.aclose()
 
     async def _supervise(self, member: Member, on_ready: Callable[[], None]) -> None:
         """Serve clients and watch the peers. Return only if the node has to be replaced."""
+        self._member, member.replaced = member, trio.Event()
         member.node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ClientServer(member, self._peers.keys).run)
@@ -209,8 +212,7 @@ class ReplicaStartup:
             try:
                 await self._wait_ready(member, nursery)
             except SwarmError:
-                has_stopped_later = member.has_stopped and self._is_started
-                if not member.is_rejoining and not has_stopped_later:
+                if not member.is_rejoining:
                     raise
             else:
                 on_ready()

@@ -89,6 +89,7 @@ class Member(NodeBackend):
 
     def continue_with(self, successor: Member) -> None:
         """Serve all further calls through the node of ``successor``."""
+        successor.images = self.images
         successor.node.drivers.inherit(self.node.drivers)
         self.node, self._disk = successor.node, successor._disk
         self.log_broker, self.usage_broker = successor.log_broker, successor.usage_broker

@@ -1,0 +1,201 @@
+"""Replicas keep one swarm with one history despite old disks and a second swarm."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import trio
+
+import pyswarm
+from e2e.sdk.test_forming import SECRET, replicas, until_voters
+from pyswarm import Cluster, PeerUnreachable
+from pyswarm.model import replace
+from pyswarm.node import divergence
+from pyswarm.sdk.backends.local import forming
+from pyswarm.storage import FileDirectory
+from pyswarm.testing import LocalSwarm
+from swarms import WAIT_S, executor, free_ports, until
+
+
+@dataclass
+class Setting:
+    value: str
+
+
+class DictStorage:
+    def __init__(self) -> None:
+        self.values: dict[str, bytes] = {}
+
+    def load(self):
+        return dict(self.values)
+
+    def write(self, changes) -> None:
+        merged = self.values | changes
+        self.values = {key: value for key, value in merged.items() if value is not None}
+
+
+@pytest.fixture(autouse=True)
+def watch_often(monkeypatch) -> None:
+    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+
+
+async def colour(cluster: Cluster) -> str | None:
+    try:
+        return (await cluster.objects(Setting).get("colour")).spec.value
+    except pyswarm.SwarmError:
+        return None
+
+
+async def until_colour(cluster: Cluster, value: str) -> None:
+    async def has_it() -> bool:
+        return await colour(cluster) == value
+
+    await until(has_it)
+
+
+def put_back(copy: Path, directory: Path) -> None:
+    shutil.rmtree(directory)
+    shutil.copytree(copy, directory)
+
+
+@pytest.mark.long
+async def test_an_old_disk_waits_for_a_quorum_and_is_then_set_aside(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2)
+        await group.running[0].objects(Setting).apply("colour", Setting("old"))
+        await group.stop(2)
+        shutil.copytree(tmp_path / "2", tmp_path / "copy")
+        await group.start(2)
+        replica = group.running[2]._backend.node.machine.manager.replica
+        await until(lambda: len(replica._s.start_acked_by) == 2)
+        await group.stop(1)
+        await group.running[0].objects(Setting).apply("colour", Setting("new"))
+        for number in (0, 2):
+            await group.running[number].crash()
+        await group.stop(0, 2)
+        put_back(tmp_path / "copy", tmp_path / "2")
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(group.start, 1)
+            for _ in range(3):
+                assert isinstance(await group.refusal(2, timeout=2), PeerUnreachable)
+            assert not (tmp_path / "2" / "set-aside-1").exists()
+            await group.start(0, 2)
+        assert [await colour(one) for one in group.running.values()] == ["new"] * 3
+        assert group.running[2].node_id in await until_voters(group.running[2], 3)
+        assert not FileDirectory.is_blank(tmp_path / "2" / "set-aside-1")
+
+
+@pytest.mark.long
+async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, bootstrap_expect=1)
+        await group.stop(0)
+        shutil.copytree(tmp_path / "0", tmp_path / "copy")
+        await group.start(0, 1, 2, bootstrap_expect=1)
+        await until_voters(group.running[0], 3)
+        await group.running[0].objects(Setting).apply("colour", Setting("new"))
+        await group.stop(0)
+        put_back(tmp_path / "copy", tmp_path / "0")
+        await group.start(0, bootstrap_expect=1)
+        assert await colour(group.running[0]) == "new"
+
+
+@pytest.mark.parametrize("state", ["directory", pytest.param("storage", marks=pytest.mark.long)])
+async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, state: str) -> None:
+    """Only the main swarm lists the stray replica, which learns of it by being asked."""
+    main_addr, stray_addr = addrs = [f"127.0.0.1:{port}" for port in free_ports(2)]
+    options = {"secret": SECRET, "managers": 1, "bootstrap_expect": 1, "timeout": WAIT_S}
+    storage = DictStorage() if state == "storage" else None
+    async with Cluster.form(
+        tmp_path / "main", peers=addrs, listen_addr=main_addr, executor=executor(), **options
+    ) as main:
+        await main.objects(Setting).apply("colour", Setting("blue"))
+        async with Cluster.form(
+            None if storage else tmp_path / "stray",
+            peers=[stray_addr],
+            listen_addr=stray_addr,
+            executor=(own_executor := executor()),
+            storage=storage,
+            name="stray",
+            **options,
+        ) as stray:
+            with trio.fail_after(WAIT_S):
+                async for setting in stray.objects(Setting).watch():
+                    assert setting.spec == Setting("blue")
+                    break
+            await stray.wait_ready(timeout=WAIT_S)
+            assert (await stray.status()).swarm_id == (await main.status()).swarm_id
+            web = await stray.services.create("web", image="web", mode="global")
+            assert len((await web.wait_converged()).tasks) == 2
+        assert own_executor.is_closed
+    kept = storage.values if storage else os.listdir(tmp_path / "stray")
+    assert any(name.startswith("set-aside-1") for name in kept)
+
+
+@pytest.mark.long
+async def test_two_swarms_with_data_both_report_each_other(tmp_path: Path, caplog) -> None:
+    async with replicas(tmp_path, 2) as group:
+        await group.start(1, peers=[group.addrs[1]])
+        await group.running[1].objects(Setting).apply("colour", Setting("red"))
+        await group.stop(1)
+        await group.start(0, managers=1, bootstrap_expect=1)
+        await group.running[0].objects(Setting).apply("colour", Setting("blue"))
+        await group.start(1, peers=[group.addrs[1]])
+
+        async def both_report() -> bool:
+            problems = [(await one.status()).problem for one in group.running.values()]
+            return all("second swarm" in problem and "state dir" in problem for problem in problems)
+
+        await until(both_report)
+        assert [await colour(group.running[number]) for number in (0, 1)] == ["blue", "red"]
+        assert caplog.text.count("form.foreign-peer") >= 2
+
+
+@pytest.mark.long
+async def test_a_replica_whose_state_differs_joins_again(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(divergence, "PAUSE_MIN_CHECKS", 2)
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2)
+        number, cluster = next(item for item in group.running.items() if not item[1].is_leader)
+        await cluster.objects(Setting).apply("colour", Setting("blue"))
+        web = await cluster.services.create("web", image="web", mode="global")
+        await web.wait_converged()
+        node_id, rows = cluster.node_id, cluster._backend.store._tables["resource"].rows
+        for id, resource in rows.items():
+            rows[id] = replace(resource, created_at=1.0)
+        await until(lambda: cluster.node_id != node_id)
+        await until_colour(cluster, "blue")
+        assert cluster.node_id in await until_voters(cluster, 3)
+        await until(lambda: len(cluster._backend.node.machine.agent.tasks()) == 1)
+        assert (tmp_path / str(number) / "set-aside-1" / "raft").exists()
+
+
+def test_opening_a_directory_completes_an_interrupted_setting_aside(tmp_path: Path) -> None:
+    FileDirectory.open(tmp_path).close()
+    keys = (tmp_path / "keys").read_bytes()
+    (tmp_path / "setting-aside").mkdir()
+    FileDirectory.open(tmp_path).close()
+    assert (tmp_path / "set-aside-1" / "keys").read_bytes() == keys
+    assert (tmp_path / "keys").read_bytes() != keys
+
+
+async def test_the_first_of_a_list_founds_at_once_with_one_manager(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, managers=1, bootstrap_expect=1)
+        assert group.running[0].is_leader
+
+
+@pytest.mark.virtual_time
+async def test_restarts_in_a_row_are_not_rate_limited() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        name = next(swarm.name_of(node) for node in swarm.nodes if not node.is_leader)
+        for _ in range(8):
+            await swarm.stop(name)
+            began = trio.current_time()
+            await (await swarm.restart(name)).wait_ready()
+            assert trio.current_time() - began < 2

@@ -1,0 +1,99 @@
+"""Managers compare digests of their states, and one that differs from the majority stops."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from pyswarm.model import replace, service_spec
+from pyswarm.model.labels import FrozenDict
+from pyswarm.model.requests import CreateService
+from pyswarm.node.checks import NO_MAJORITY_PROBLEM
+from pyswarm.node.divergence import FIRST_COMPARISON_CHECKS, PAUSE_MIN_CHECKS
+from pyswarm.node.messages import ManagerCheck
+from pyswarm.store.comparison import SlicedDigest
+from unit.node.stepped_cluster import SteppedCluster, SteppedHost
+
+VERDICT_S = FIRST_COMPARISON_CHECKS + 5
+
+
+def with_service(managers: int) -> SteppedCluster:
+    cluster = SteppedCluster.formed(managers)
+    cluster.ask("m1", CreateService(service_spec("web", image="web", replicas=100)))
+    cluster.wait_until(cluster.is_quiet)
+    return cluster
+
+
+def corrupt(host: SteppedHost, text: str = "wrong") -> None:
+    rows = host.store._tables["task"].rows
+    task = next(iter(rows.values()))
+    rows[task.id] = replace(task, message=text)
+
+
+@pytest.mark.parametrize("name", ["m1", "m3"], ids=["leader", "follower"])
+def test_a_manager_that_differs_stops_for_good_and_keeps_its_log(name: str) -> None:
+    cluster = with_service(3)
+    corrupt(host := cluster[name])
+    cluster.wait(VERDICT_S)
+    assert [one.name for one in cluster.hosts.values() if one.halted] == [name]
+    assert "differs" in host.halt_error.message
+    assert [event.level for event in host.events if event.event == "node.failed"] == ["error"]
+    assert not host.logs_dropped
+    cluster.ask(cluster.settle().name, CreateService(service_spec("later", image="web")))
+    host.halt_error = None
+    cluster.start(name)
+    assert host.machine is None
+    assert "differs" in host.halt_error.message
+
+
+def test_a_difference_is_found_later_too_and_while_writes_go_on() -> None:
+    cluster = with_service(3)
+    cluster.wait(VERDICT_S)
+    corrupt(cluster["m2"])
+    deadline = cluster.now + PAUSE_MIN_CHECKS + VERDICT_S
+    # The checks arrive late, so the followers have gone past the version to compare.
+    cluster.is_held = lambda packet: isinstance(packet.message, ManagerCheck) and number % 2 == 0
+    for number in count():
+        cluster.ask("m1", CreateService(service_spec(f"s{number}", image="web", replicas=0)))
+        cluster.wait(0.5)
+        if cluster["m2"].halted or cluster.now > deadline:
+            break
+    assert [one.name for one in cluster.hosts.values() if one.halted] == ["m2"]
+
+
+def test_without_a_majority_nobody_stops_and_all_report_the_problem() -> None:
+    cluster = with_service(2)
+    corrupt(cluster["m2"])
+    cluster.wait(VERDICT_S)
+    for host in cluster.hosts.values():
+        assert host.node.manager.checks.problems(cluster.now) == [NO_MAJORITY_PROBLEM]
+
+
+def test_a_manager_of_another_release_is_not_compared(monkeypatch) -> None:
+    cluster = with_service(3)
+    corrupt(cluster["m3"])
+    deliver = cluster._deliver
+
+    def from_later_release(packet) -> None:
+        if isinstance(packet.message, ManagerCheck) and packet.to == "m3":
+            later = replace(packet.message, format=packet.message.format + 1)
+            packet = type(packet)(packet.sender, packet.to, later)
+        deliver(packet)
+
+    monkeypatch.setattr(cluster, "_deliver", from_later_release)
+    cluster.wait(VERDICT_S + PAUSE_MIN_CHECKS)
+    assert not any(host.halted for host in cluster.hosts.values())
+
+
+def test_equal_objects_have_equal_digests_however_they_are_written() -> None:
+    def digest(labels: dict[str, str], grace: float) -> str | None:
+        spec = service_spec("web", image="web")
+        container = replace(spec.task.container, stop_grace_period=grace)
+        spec = replace(
+            spec, labels=FrozenDict(labels), task=replace(spec.task, container=container)
+        )
+        return SlicedDigest({"spec": {"web": spec}}).step()
+
+    assert digest({"a": "1", "b": "2"}, 3) == digest({"b": "2", "a": "1"}, 3.0)
+    assert digest({"a": "1", "b": "2"}, 3) != digest({"a": "1", "b": "2"}, 3.5)

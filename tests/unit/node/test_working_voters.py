@@ -1,0 +1,66 @@
+"""Only members that work at this moment count when votes are moved."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model import Role, replace, service_spec
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
+from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode
+from pyswarm.node.voters import REPLACE_AFTER_S
+from unit.node import stepped_cluster
+from unit.node.stepped_cluster import MANAGER_TOKEN, SteppedCluster
+
+WEB = CreateService(service_spec("web", image="web", replicas=0))
+
+
+def demotion(cluster: SteppedCluster, name: str) -> UpdateNode:
+    node = cluster["m1"].store.node(cluster[name].node.node_id)
+    return UpdateNode(node.id, node.version, replace(node.spec, desired_role=Role.WORKER))
+
+
+def voters(cluster: SteppedCluster) -> list[str]:
+    ids = cluster.leader().node.manager.replica.committed_configuration.voters
+    return [host.name for host in cluster.hosts.values() if host.member_id in ids]
+
+
+def test_a_demotion_just_after_a_crash_is_refused() -> None:
+    cluster = SteppedCluster.formed(3)
+    cluster.crash("m3")
+    cluster.wait(0.1)
+    with pytest.raises(FailedPrecondition, match="loss of quorum"):
+        cluster.ask("m1", demotion(cluster, "m2"))
+    assert cluster.ask("m1", WEB).spec.name == "web"
+
+
+def test_the_manager_that_has_just_crashed_can_be_demoted() -> None:
+    cluster = SteppedCluster.formed(3)
+    request = demotion(cluster, "m3")
+    cluster.crash("m3")
+    cluster.ask("m1", request)
+    cluster.wait_until(lambda: voters(cluster) == ["m1", "m2"], 0.5)
+
+
+def test_a_manager_that_leaves_just_after_a_crash_keeps_its_vote_for_now() -> None:
+    cluster = SteppedCluster.formed(3)
+    cluster.crash("m3")
+    cluster.ask("m2", LeaveNode(cluster["m2"].node.node_id, True))
+    cluster.wait(2.0)
+    assert cluster.ask("m1", WEB).spec.name == "web"
+
+
+@pytest.mark.parametrize("name", ["m1", "m3"], ids=["leader", "follower"])
+def test_a_voter_whose_disk_hangs_gives_its_vote_to_a_spare(monkeypatch, name: str) -> None:
+    plain, labels = stepped_cluster.description, {REPLICA_LABEL: ReplicaPolicy(3, 1).label}
+    monkeypatch.setattr(
+        stepped_cluster, "description", lambda name: attrs.evolve(plain(name), engine_labels=labels)
+    )
+    cluster = SteppedCluster.formed(3)
+    cluster.join("m4", MANAGER_TOKEN)
+    cluster.wait(1.0)
+    cluster[name].is_disk_held = True
+    cluster.ask("m2", WEB)
+    cluster.wait(2 * REPLACE_AFTER_S + 3)
+    assert voters(cluster) == [other for other in cluster.hosts if other != name]
