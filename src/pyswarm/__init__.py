@@ -185,6 +185,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.dashboard import Dashboard as Dashboard
     from pyswarm.sdk.events import Event as Event, Position as Position
     from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm.sdk.health import Health as Health, Problem as Problem
     from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
@@ -293,6 +294,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.dashboard": "Dashboard",
     "pyswarm.sdk.events": "Event Position",
     "pyswarm.sdk.handles": "Collection Handle",
+    "pyswarm.sdk.health": "Health Problem",
     "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",
     "pyswarm.sdk.locks": "Lease Locks",
     "pyswarm.sdk.logs": "LogOptions TaskLine",

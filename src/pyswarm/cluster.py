@@ -38,6 +38,8 @@ else:
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier release itself
+
 
 async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
     arguments["path"] = str(absolute_path(arguments["path"], "a backup's target"))
@@ -310,6 +312,24 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
         return await self._member.status()
+
+    @local
+    async def health(self) -> sdk.Health:
+        """Return whether this node is ready, and what is wrong with it or the swarm.
+
+        The answer comes from the node's own state, so it never waits for a leader. A worker knows
+        only its own problems. See docs/monitoring.md.
+        """
+        if self._backend.peer_format >= HEALTH_FORMAT:
+            return await self._health()
+        status = await self.status()
+        contents = await sdk.health_checks.listed_contents(self, status)
+        return sdk.health_checks.assess(status, contents)
+
+    @reads(on_workers=True)
+    async def _health(self) -> sdk.Health:
+        status = await self._member.status()
+        return sdk.health_checks.assess(status, sdk.health_checks.stored_contents(self._member))
 
     @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | None = None) -> None:

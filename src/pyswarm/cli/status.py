@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -31,7 +30,7 @@ from pyswarm.model import Node, Service, Task
 from pyswarm.model.specs import MODE_WORDS
 
 if TYPE_CHECKING:
-    from pyswarm import Status
+    from pyswarm import Health, Status
     from pyswarm.blocking import Cluster, ServiceHandle, TaskHandle
 
 EXIT_UNHEALTHY = 1
@@ -108,111 +107,96 @@ def _ports(service: Service) -> list[str]:
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit 1 if there is no leader, or a node, service or object has a problem.",
+    help="Exit 1 if the swarm has a problem that is more than a warning.",
 )
 @CONTROL
 @JSON
 def status(check: bool, control: str, as_json: bool) -> None:
     """Show the state of the swarm, and what is wrong with it."""
     with connected(control) as cluster:
-        node_status = cluster.status()
         try:
-            problems = (
-                _swarm_status(cluster, node_status)
-                if node_status.managers
-                else _worker_status(node_status)
-            )
+            health = _print_status(cluster)
         except Unavailable:  # the leader was lost after the status was read
-            problems = _swarm_status(cluster, cluster.status())
-    if check and problems:
+            health = _print_status(cluster)
+    if check and not health.is_healthy:
         raise click.exceptions.Exit(EXIT_UNHEALTHY)
 
 
-def _worker_status(node_status: Status) -> list[str]:
-    """Print the status of a node that has no copy of the swarm's state; return its problems."""
-    problems = (
-        [] if node_status.has_session else [f"no session with a manager: {node_status.reason}"]
+def _print_status(cluster: Cluster) -> Health:
+    node_status, health = cluster.status(), cluster.health()
+    fields, lines = (
+        _swarm_status(cluster, node_status) if node_status.managers else _worker_status(node_status)
     )
-    problems += [node_status.problem] if node_status.problem else []
     print_result(
-        {"swarm": node_status.swarm_id, "role": node_status.role, "problems": problems},
-        f"{node_status.hostname} is a {node_status.role}; ask a manager for the state of the swarm",
-        *(f"  {problem}" for problem in problems),
+        {
+            "swarm": node_status.swarm_id,
+            "role": node_status.role,
+            **fields,
+            "problems": [one.message for one in health.problems if one.severity == "error"],
+            "health": health.to_dict(),
+        },
+        *lines,
+        *(
+            f"  {'warning: ' if problem.severity == 'warning' else ''}{problem.message}"
+            for problem in health.problems
+        ),
+        *(f"  {row['service']}: {row['reason']}" for row in _explained(fields, health)),
     )
-    return problems
+    return health
 
 
-def _swarm_status(cluster: Cluster, node_status: Status) -> list[str]:
-    """Print the state of the swarm, and return its problems."""
+def _explained(fields: Mapping[str, Any], health: Health) -> list[dict[str, Any]]:
+    """Return the services whose pending tasks have an explanation that no problem includes."""
+    return [
+        row
+        for row in fields.get("behind", ())
+        if not any(row["reason"] in problem.message for problem in health.problems)
+    ]
+
+
+def _worker_status(node_status: Status) -> tuple[dict[str, Any], list[str]]:
+    """Describe a node that has no copy of the swarm's state, as JSON fields and as lines."""
+    name, role = node_status.hostname, node_status.role
+    return {}, [f"{name} is a {role}; ask a manager for the state of the swarm"]
+
+
+def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
+    """Describe the state of the swarm, as JSON fields and as lines."""
     from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
-    from pyswarm.sdk.object_requests import object_problems
-    from pyswarm.sdk.sync import to_async
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     nodes = [node.value for node in cluster.nodes.list(stale=leader is None)]
     services = list(_service_rows(cluster, nodes, stale=leader is None))
     behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
-    problems = list(_node_problems(node_status, nodes))
-    for row in behind:
-        count = f"{row['running']} of {row['wanted']} tasks run" if row["wanted"] else ""
-        problems.append(
-            ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
-        )
-    backend = to_async(cluster)._backend
-    problems += backend.loop.call(partial(object_problems, backend, stale=leader is None))
     stale = " (last known)" if leader is None else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
+    spares = len(node_status.managers) - voters
+    members = f"{voters} and {spares} spare{'s' if spares > 1 else ''}" if spares else voters
+    since = node_status.stale_since
+    no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
     keys = ("running", "wanted", "error", "reason")
-    print_result(
-        {
-            "swarm": node_status.swarm_id,
-            "role": node_status.role,
-            "managers": [
-                {
-                    "node": manager.hostname,
-                    "leader": manager.is_leader,
-                    "reachability": manager.reachability,
-                }
-                for manager in node_status.managers
-            ],
-            "nodes": dict(node_status.nodes),
-            "services": len(services),
-            "tasks": dict(node_status.tasks),
-            "behind": [
-                {"service": row["name"], **{key: row[key] for key in keys}} for row in behind
-            ],
-            "stale_since": node_status.stale_since,
-            "problems": problems,
-        },
-        f"managers  {voters}, {'no leader' if leader is None else f'{leader} leads'}",
+    fields = {
+        "managers": [
+            {
+                "node": manager.hostname,
+                "leader": manager.is_leader,
+                "voter": manager.is_voter,
+                "reachability": manager.reachability,
+            }
+            for manager in node_status.managers
+        ],
+        "nodes": dict(node_status.nodes),
+        "services": len(services),
+        "tasks": dict(node_status.tasks),
+        "behind": [{"service": row["name"], **{key: row[key] for key in keys}} for row in behind],
+        "stale_since": since,
+    }
+    return fields, [
+        f"managers  {members}, {no_leader if leader is None else f'{leader} leads'}",
         f"nodes     {_format_counts(node_status.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_format_counts(node_status.tasks)}{stale}",
-        *(f"  {problem}" for problem in problems),
-    )
-    return problems
-
-
-def _node_problems(node_status: Status, nodes: Sequence[Node]) -> Iterator[str]:
-    from pyswarm.orchestrator.diagnosis import node_problem
-
-    if not any(manager.is_leader for manager in node_status.managers):
-        since = (
-            f": the state shown is from {format_time(stale_since)}"
-            if (stale_since := node_status.stale_since)
-            else ""
-        )
-        yield f"the swarm has no leader, so nothing can change{since}"
-    # A problem reaches the node's object only after a while, and only through a leader.
-    recorded = next((node.message for node in nodes if node.id == node_status.node_id), "")
-    if node_status.problem and node_status.problem != recorded:
-        yield f"node {node_status.hostname}: {node_status.problem}"
-    unreachable = {
-        manager.node_id for manager in node_status.managers if manager.reachability == "unreachable"
-    }
-    yield from filter(
-        None, (node_problem(node, is_unreachable=node.id in unreachable) for node in nodes)
-    )
+    ]
 
 
 def _format_counts(counts: Mapping[str, int]) -> str:

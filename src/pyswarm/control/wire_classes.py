@@ -34,6 +34,7 @@ _VALUES_BY_MODULE = {
     "pyswarm.scheduler.shape": "Level Needs PluginNeed TunnelNeed",
     "pyswarm.sdk.authority": "RotationProgress",
     "pyswarm.sdk.events": "Event Position",
+    "pyswarm.sdk.health": "Health Problem",
     "pyswarm.sdk.logs": "TaskLine",
     "pyswarm.sdk.raft_status": "Follower LogStatus",
     "pyswarm.sdk.rebalancing": "Rebalanced",

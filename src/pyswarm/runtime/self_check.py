@@ -3,16 +3,16 @@
 An *outage* means that the executor cannot run or observe tasks, so the leader stops using the node.
 A *problem* keeps some clients from reaching running tasks, or a manager from voting. It is shown to
 operators, but moves no task. Both reach the leader as engine labels in the node's description,
-which managers of every version accept.
+each under the code that ``cluster.health()`` gives it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
-from pyswarm.model.limits import truncated
-from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
+from pyswarm.model.faults import OUTAGE_CODE, fault_labels, reported_faults
+from pyswarm.node.checks import NO_MAJORITY_PROBLEM
 from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0
@@ -21,7 +21,7 @@ REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
 
-LABEL_CHARACTERS_MAX = 500  # enough for several problems; every change is written to the log
+Fault = tuple[str, str]  # a code and a message
 
 
 class SelfCheck:
@@ -30,45 +30,52 @@ class SelfCheck:
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node = node
         self._executor = executor if isinstance(executor, ReportsOutages) else None
-        self._since: dict[str, float] = {}  # when each current problem was first seen
+        self._since: dict[Fault, float] = {}  # when each current problem was first seen
 
     def labels(self, now: float) -> dict[str, str]:
         """Return the engine labels that describe the node's faults; an empty mapping if it is
         healthy."""
-        self._since = {problem: self._since.get(problem, now) for problem in self._problems()}
-        lasting = [
-            problem for problem, since in self._since.items() if now - since >= REPORT_AFTER_S
-        ]
-        faults = {
-            OUTAGE_LABEL: self._executor.outage if self._executor is not None else "",
-            PROBLEM_LABEL: "; ".join(sorted(lasting)),
-        }
-        return {
-            name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in faults.items() if text
-        }
+        self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
+        lasting = [fault for fault, since in self._since.items() if now - since >= REPORT_AFTER_S]
+        outage = self._executor.outage if self._executor is not None else ""
+        return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
 
-    def _problems(self) -> Iterator[str]:
+    def _problems(self) -> Iterator[Fault]:
         node = self._node
-        yield from node.mesh.problems()
-        yield from node.overlay.problems()
-        if disk := _disk_problem(node):
-            yield disk
-        if node.peer_problem:
-            yield node.peer_problem
+        for problem in (*node.mesh.problems(), *node.overlay.problems()):
+            yield "network", problem
+        yield from _certain_problems(node)
         if node.machine.manager is not None:
-            yield from node.machine.manager.checks.problems(node.clock.monotonic())
+            for problem in node.machine.manager.checks.problems(node.clock.monotonic()):
+                yield "states-differ" if problem == NO_MAJORITY_PROBLEM else "clock", problem
+
+
+def own_faults(node: RunningNode) -> dict[str, str]:
+    """Return the messages of the faults that a node reports about itself, and of those that are
+    certain before they have lasted long, by their codes."""
+    if node.halted is not None:
+        return {"stopped": str(node.halted.error or f"it has stopped: {node.halted.reason}")}
+    return reported_faults(node.machine.agent.description) | _by_code(_certain_problems(node))
 
 
 def own_problem(node: RunningNode) -> str:
-    """Return the fault that a node reports about itself, or else one that is certain before it has
-    lasted long; "" if it has none."""
-    labels = node.machine.agent.description.engine_labels
-    if node.halted is not None and node.halted.error is not None:
-        return str(node.halted.error)
-    reported = labels.get(OUTAGE_LABEL) or labels.get(PROBLEM_LABEL)
-    return reported or _disk_problem(node) or node.peer_problem
+    """Return a node's faults in one message; "" if it has none."""
+    if node.halted is not None and node.halted.error is None:
+        return ""
+    faults = own_faults(node)
+    return faults.get(OUTAGE_CODE) or "; ".join(sorted(faults.values()))
 
 
-def _disk_problem(node: RunningNode) -> str:
-    error = node.machine.manager.disk_error if node.machine.manager is not None else ""
-    return f"its log cannot be written: {error}" if error else ""
+def _certain_problems(node: RunningNode) -> Iterator[Fault]:
+    manager = node.machine.manager
+    if manager is not None and manager.disk_error:
+        yield "disk", f"its log cannot be written: {manager.disk_error}"
+    if node.peer_problem:
+        yield "second-swarm", node.peer_problem
+
+
+def _by_code(faults: Iterable[Fault]) -> dict[str, str]:
+    messages: dict[str, str] = {}
+    for code, message in sorted(faults):
+        messages[code] = f"{messages[code]}; {message}" if code in messages else message
+    return messages

@@ -75,6 +75,7 @@ if TYPE_CHECKING:
         authority as authority,
         controllers as controllers,
         events as events,
+        health_checks as health_checks,
         holds as holds,
         jobs as jobs,
         locks as locks,
@@ -107,6 +108,7 @@ if TYPE_CHECKING:
         EventKind as EventKind,
         Position as Position,
     )
+    from pyswarm.sdk.health import Health as Health
     from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import TaskLine as TaskLine
@@ -180,7 +182,8 @@ else:
             "pyswarm.runtime.tls": "TlsNetwork",
             "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
             "pyswarm.sdk": """
-                authority controllers events holds jobs locks resolution scaling singletons swarm
+                authority controllers events health_checks holds jobs locks resolution scaling
+                singletons swarm
             """,
             "pyswarm.sdk.addresses": "address",
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",
@@ -193,6 +196,7 @@ else:
             """,
             "pyswarm.sdk.dashboard": "Dashboard",
             "pyswarm.sdk.events": "After Event EventKind Position",
+            "pyswarm.sdk.health": "Health",
             "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",
             "pyswarm.sdk.locks": "Lease Locks",
             "pyswarm.sdk.logs": "TaskLine",

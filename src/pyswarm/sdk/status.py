@@ -88,3 +88,5 @@ class Status(Serializable):
     problem: str = attrs.field(default="", metadata=since(4))
     """What is wrong with this node itself, such as an engine that does not answer, a published port
     that another program uses, or a full disk; "" if nothing is."""
+    faults: Mapping[str, str] = attrs.field(factory=dict, metadata=since(5))
+    """The parts of ``problem``, by the codes of :class:`Problem`."""

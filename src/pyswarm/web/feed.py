@@ -30,6 +30,7 @@ from pyswarm.node.whatif import Hypothesis, WhatIf
 from pyswarm.orchestrator.diagnosis import specific_reason
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.events import After, Event, EventKind
+from pyswarm.sdk.health import Health
 from pyswarm.sdk.status import Status
 from pyswarm.store import Change
 from pyswarm.store.sizes import retained_size
@@ -67,6 +68,8 @@ class DashboardSource(Protocol):
 
     async def status(self) -> Status: ...
 
+    async def health(self) -> Health: ...
+
     def events(self, after: After = None, *, kinds: Collection[EventKind] | None = None) -> Any: ...
 
     async def explain(self, what: Any) -> Any: ...
@@ -91,6 +94,7 @@ KEEPALIVE_S = 15.0
 
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
+PROBLEMS_MAX = 100  # a swarm in which everything fails must not flood the viewers
 QUEUED_MAX = 100
 """The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
 viewer is disconnected, and its browser reconnects."""
@@ -116,6 +120,8 @@ class Feed:
         self._viewer_arrived = trio.Event()
         self._overview = Overview()
         self._status: dict[str, Any] = {}
+        self._health = Health(False)
+        self._health_due = 0.0
         self._problem = ""
         self._is_loaded = False
         self.history: deque[Event] = deque()  # the latest events, oldest first
@@ -239,7 +245,8 @@ class Feed:
             *await cluster.services.list(stale=stale),
             *await cluster.tasks.list(stale=stale),
         ]
-        self._status = status_row(await cluster.status(), self._clock.realtime())
+        self._health_due = 0.0
+        await self._read_status(cluster)
         now = self._status["stale_since"] or self._status["at"]
         self._overview = Overview((handle.value for handle in handles), now)
         self._is_loaded, self._problem = True, ""
@@ -297,8 +304,16 @@ class Feed:
 
     async def _poll_status(self, cluster: DashboardSource) -> None:
         await trio.sleep(STATUS_S)
-        self._status = status_row(await cluster.status(), self._clock.realtime())
+        await self._read_status(cluster)
         self._send(message("status", self._status))
+
+    async def _read_status(self, cluster: DashboardSource) -> None:
+        status = await cluster.status()
+        began = time.monotonic()
+        if began >= self._health_due or status.leader_id != self._status["leader"]:
+            self._health = await cluster.health()
+            self._health_due = began + SLEEP_FACTOR * (time.monotonic() - began)
+        self._status = status_row(status, self._health, self._clock.realtime())
 
 
 async def _oldest_version(cluster: DashboardSource) -> int:
@@ -311,7 +326,7 @@ async def _oldest_version(cluster: DashboardSource) -> int:
     return 0
 
 
-def status_row(status: Status, now: float) -> dict[str, Any]:
+def status_row(status: Status, health: Health, now: float) -> dict[str, Any]:
     """Return the part of the dashboard's content that must be polled, because no events report
     it."""
     return {
@@ -321,4 +336,5 @@ def status_row(status: Status, now: float) -> dict[str, Any]:
         "node": status.node_id,
         "leader": status.leader_id,
         "reach": {manager.node_id: manager.reachability for manager in status.managers},
+        "problems": [problem.to_dict() for problem in health.problems[:PROBLEMS_MAX]],
     }

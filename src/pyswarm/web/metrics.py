@@ -6,9 +6,10 @@ existing dashboards work. All other metrics begin with ``pyswarm_``.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import attrs
 from prometheus_client import CollectorRegistry, generate_latest
@@ -22,26 +23,16 @@ from prometheus_client.registry import Collector
 
 from pyswarm.durations import Durations, Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
-from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
-from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES, node_problem, service_state, summarize
-from pyswarm.sdk.backends.protocols import NodeBackend, has_node, require, with_timeout
+from pyswarm.model import NodeState, Role, TaskState
+from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
+from pyswarm.sdk.backends.protocols import has_node, require, with_timeout
 from pyswarm.sdk.controllers import Controller, ControllerMetrics
-from pyswarm.sdk.object_requests import object_problems, stuck_objects
+from pyswarm.sdk.health_checks import Contents, assess, listed_contents, stored_contents
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
 from pyswarm.web.feed import DashboardSource
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-
-
-class Contents(NamedTuple):
-    """The objects from which a manager computes the swarm's health at the time ``now``."""
-
-    nodes: Sequence[Node]
-    services: Sequence[Service]
-    tasks: Sequence[Task]
-    now: float
-    stuck_objects: Sequence[str] = ()
 
 
 class StatusCollector(Collector):
@@ -77,7 +68,7 @@ class StatusCollector(Collector):
             log=_blank(LogStatus, disk=times, followers=()),
         )
         families = (
-            *metrics_of(status, Contents((), (), (), 0.0)),
+            *metrics_of(status, Contents()),
             *_controller_metrics(()),
         )
         return [Metric(family.name, family.documentation, family.type) for family in families]
@@ -101,32 +92,17 @@ def collector(cluster: DashboardSource) -> StatusCollector:
     require(backend, "collector")
     if has_node(backend):
         get_status = partial(backend.loop.ask, backend.current_status)
-        read = partial(backend.loop.ask, partial(_contents, backend))
+        read = partial(backend.loop.ask, partial(stored_contents, backend))
         return StatusCollector(get_status, read, controllers)
 
     async def fetch_contents() -> Contents | None:
-        if not backend.is_manager:
-            return None
-        nodes, services, tasks = [
-            [handle.value for handle in await collection.list(stale=True)]
-            for collection in (cluster.nodes, cluster.services, cluster.tasks)
-        ]
-        stuck = await object_problems(backend, stale=True)
-        return Contents(nodes, services, tasks, backend.cluster_time(), stuck)
+        return await listed_contents(cluster, await cluster.status())
 
     return StatusCollector(
         lambda: backend.loop.call(with_timeout, cluster.status, ASK_TIMEOUT_S),
         lambda: backend.loop.call(with_timeout, fetch_contents, ASK_TIMEOUT_S),
         controllers,
     )
-
-
-def _contents(backend: NodeBackend) -> Contents | None:
-    if not backend.is_manager:
-        return None
-    store, now = backend.store, backend.cluster_time()
-    stuck = stuck_objects(store.all("resource"), now)
-    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now, stuck)
 
 
 def exposition(
@@ -164,7 +140,7 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
 
 
 def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
-    """Yield the results of ``pyswarm status --check``. Without a leader, the state of services is
+    """Yield the results of ``cluster.health()``. Without a leader, the state of services is
     unknown, so they have no samples."""
     healthy, running, wanted = (
         GaugeMetricFamily(f"pyswarm_service_{name}", text, labels=("service",))
@@ -174,27 +150,21 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
             ("tasks_wanted", "Tasks that the service should run, or a job should complete."),
         )
     )
-    unreachable = {
-        manager.node_id for manager in status.managers if manager.reachability == "unreachable"
-    }
-    is_healthy = bool(status.leader_id) and not any(
-        node_problem(node, is_unreachable=node.id in unreachable) for node in contents.nodes
-    )
-    nodes = {node.id: node for node in contents.nodes}
-    tasks: dict[str, list[Task]] = {}
-    for task in contents.tasks:
-        tasks.setdefault(task.service_id, []).append(task)
-    for service in contents.services if status.leader_id else ():
-        summary = summarize(service, tasks.get(service.id, ()), contents.now, nodes)
-        is_unhealthy = service_state(service, summary) in UNHEALTHY_STATES
-        is_healthy &= not is_unhealthy
-        healthy.add_metric((service.spec.name,), float(not is_unhealthy))
+    for service, _, summary, state in contents.service_reports if status.leader_id else ():
+        healthy.add_metric((service.spec.name,), float(state not in UNHEALTHY_STATES))
         running.add_metric((service.spec.name,), summary.running)
         wanted.add_metric((service.spec.name,), summary.wanted)
-    stuck = len(contents.stuck_objects)
-    is_healthy &= not stuck
+    health, stuck = assess(status, contents), len(contents.stuck_objects)
+    text = "Problems that `cluster.health()` reports."
+    problems = GaugeMetricFamily("pyswarm_problems", text, labels=("code", "severity"))
+    for labels, count in Counter((one.code, one.severity) for one in health.problems).items():
+        problems.add_metric(labels, count)
+    yield problems
     yield _gauge("pyswarm_objects_stuck", "Objects that fail, hang or await a finalizer.", stuck)
-    yield _gauge("pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", is_healthy)
+    yield _gauge("pyswarm_node_ready", "Whether this manager can serve requests.", health.is_ready)
+    yield _gauge(
+        "pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", health.is_healthy
+    )
     yield from (healthy, running, wanted)
 
 

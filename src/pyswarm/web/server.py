@@ -37,8 +37,8 @@ from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, lis
 from pyswarm.ioutil.paths import absolute_path
 from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
+from pyswarm.sdk.health_checks import listed_contents
 from pyswarm.sdk.logs import TaskLine
-from pyswarm.sdk.object_requests import object_problems
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import service_details, task_details, what_if
 from pyswarm.web.feed import Feed, FindCluster, message
@@ -151,20 +151,13 @@ class WebServer:
 
     async def _metrics(self) -> Response:
         try:
-            from pyswarm.web.metrics import CONTENT_TYPE, Contents, exposition
+            from pyswarm.web.metrics import CONTENT_TYPE, exposition
         except ModuleNotFoundError:
             text = "metrics need another package: pip install prometheus-client"
             raise Unimplemented(text) from None
-        cluster, contents = self._find_cluster(), None
+        cluster = self._find_cluster()
         status = await cluster.status()
-        if status.managers:
-            contents = Contents(
-                [handle.value for handle in await cluster.nodes.list(stale=True)],
-                [handle.value for handle in await cluster.services.list(stale=True)],
-                [handle.value for handle in await cluster.tasks.list(stale=True)],
-                SystemClock().realtime(),
-                await object_problems(cluster._backend, stale=True),
-            )
+        contents = await listed_contents(cluster, status)
         return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
 
     async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:

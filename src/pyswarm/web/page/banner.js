@@ -34,6 +34,15 @@ export function drawBanner(swarm) {
   update(time.lastChild, `(${duration(swarm.now() - swarm.shownAt)} ago).`);
 }
 
+/** Lists the problems of cluster.health(), except those that the banner, a node or a service shows. */
+export function drawProblems(swarm) {
+  const shownElsewhere = ["no-leader", "node-down", "service"];
+  const problems = (swarm.status?.problems ?? []).filter((one) => !shownElsewhere.includes(one.code));
+  $("problems").hidden = !problems.length;
+  update($("problems"), ...problems.map((one) =>
+    make("li", { className: one.severity === "error" ? "failed" : "waiting" }, one.message)));
+}
+
 export function drawSummary(swarm) {
   if (!swarm.status) return update($("summary"));
   const nodes = [...swarm.node.values()];

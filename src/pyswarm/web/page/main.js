@@ -1,6 +1,6 @@
 // Connects the server's feed and the URL to the parts of the dashboard.
 
-import { drawBanner, drawSummary, warning } from "./banner.js";
+import { drawBanner, drawProblems, drawSummary, warning } from "./banner.js";
 import { Details } from "./details.js";
 import { $ } from "./elements.js";
 import { Lists, TITLES } from "./lists.js";
@@ -45,6 +45,7 @@ let drawnFor = ""; // the status for which everything was last drawn
 /** Draws the banner, and everything else if the leader or the staleness of the state has changed. */
 function drawStatus(isForced = false) {
   drawBanner(swarm);
+  drawProblems(swarm);
   const status = JSON.stringify([warning(swarm), swarm.status?.leader, swarm.status?.reach]);
   if (status === drawnFor && !isForced) return;
   drawnFor = status;

@@ -18,6 +18,7 @@ from pyswarm.docker.api.convert.parts import (
 from pyswarm.docker.api.convert.tasks import show_platform, show_resources
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
+from pyswarm.model.faults import FAULT_LABEL_PREFIX
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL
@@ -96,7 +97,9 @@ def _show_manager(node: Node, is_leader: bool, reachability: str) -> dict[str, A
 def _show_description(description: NodeDescription) -> dict[str, Any]:
     plugins = sorted((plugin.type, plugin.name) for plugin in description.plugins)
     labels = {
-        key: text for key, text in description.engine_labels.items() if key not in INTERNAL_LABELS
+        key: text
+        for key, text in description.engine_labels.items()
+        if key not in INTERNAL_LABELS and not key.startswith(FAULT_LABEL_PREFIX)
     }
     return {
         **omitempty(Hostname=description.hostname),

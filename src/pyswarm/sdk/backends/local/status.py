@@ -6,7 +6,7 @@ from pyswarm.durations import Histogram
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 from pyswarm.runtime.node import RunningNode
-from pyswarm.runtime.self_check import own_problem
+from pyswarm.runtime.self_check import own_faults, own_problem
 from pyswarm.sdk.raft_status import Follower, LogStatus
 from pyswarm.sdk.status import ManagerState, Status
 
@@ -59,6 +59,7 @@ def status_of(node: RunningNode) -> Status:
         times=times,
         stale_since=stale_since,
         problem=own_problem(node),
+        faults=own_faults(node),
     )
 
 

@@ -1,0 +1,38 @@
+"""The engine labels in which a node reports its own faults, each under a code such as ``disk``.
+
+Labels reach managers of every version. A leader copies the outage, or else the sum of all other
+faults, to the node's ``message``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from pyswarm.model.limits import truncated
+from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, NodeDescription
+
+FAULT_LABEL_PREFIX = f"{PROBLEM_LABEL}."
+OUTAGE_CODE = "executor"
+
+LABEL_CHARACTERS_MAX = 500  # enough for several faults; every change is written to the log
+
+
+def fault_labels(faults: Mapping[str, str]) -> dict[str, str]:
+    """Return the labels for these messages, which are given by their codes."""
+    problems = {code: text for code, text in faults.items() if code != OUTAGE_CODE}
+    labels = {
+        OUTAGE_LABEL: faults.get(OUTAGE_CODE, ""),
+        PROBLEM_LABEL: "; ".join(sorted(problems.values())),
+        **{FAULT_LABEL_PREFIX + code: text for code, text in problems.items()},
+    }
+    return {name: truncated(text, LABEL_CHARACTERS_MAX) for name, text in labels.items() if text}
+
+
+def reported_faults(description: NodeDescription | None) -> dict[str, str]:
+    """Return the messages in a node's labels, by their codes."""
+    labels = description.engine_labels if description is not None else {}
+    return {
+        OUTAGE_CODE if name == OUTAGE_LABEL else name.removeprefix(FAULT_LABEL_PREFIX): text
+        for name, text in labels.items()
+        if name == OUTAGE_LABEL or name.startswith(FAULT_LABEL_PREFIX)
+    }

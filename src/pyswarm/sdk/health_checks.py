@@ -1,0 +1,198 @@
+"""Computes a swarm's health from one node's status and its copy of the state.
+
+This is the only place that decides what counts as a problem. ``cluster.health()``, ``pyswarm
+status``, the metrics and the dashboard all report the result of :func:`assess`. A node finds its
+own faults in :mod:`pyswarm.runtime.self_check`, and reports them to the others in engine labels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any, NamedTuple, Protocol
+
+import attrs
+
+from pyswarm.model import Node, NodeState, Role, Service, Task
+from pyswarm.model.faults import OUTAGE_CODE, reported_faults
+from pyswarm.model.replicas import has_stopped
+from pyswarm.node.voters import wanted_voters
+from pyswarm.orchestrator.diagnosis import (
+    UNHEALTHY_STATES,
+    ServiceSummary,
+    describe_activity,
+    node_problem,
+    service_state,
+    summarize,
+)
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend
+from pyswarm.sdk.health import Health, Problem
+from pyswarm.sdk.object_requests import object_problems, stuck_objects
+from pyswarm.sdk.status import Status
+
+ADVICE: Mapping[str, str] = {
+    "no-leader": "an election is in progress; if it lasts, check the links between the managers",
+    "quorum-lost": "start the missing managers, or run `pyswarm swarm recover` if they are lost",
+    "no-session": "check that the managers run, and that this node can reach them",
+    "stopped": "fix the cause, and start the node again",
+    "manager-unreachable": "start it again, or remove it if it is lost",
+    "node-down": "start it again, or remove it if it is lost",
+    "node": "see that node's log",
+    "executor": "repair or restart the engine that runs its tasks",
+    "network": "check that host's ports and firewall",
+    "disk": "free some space, or replace the disk",
+    "few-voters": "start more replicas, or lower `managers`",
+    "service": "`pyswarm explain` shows the details",
+    "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
+}
+"""What to do about each kind of problem. The faults that are missing here include their advice."""
+
+NOT_SERVING = frozenset({"stopped", "disk"})
+"""The faults with which a manager cannot answer requests, even if the swarm has a leader."""
+
+
+class ServiceReport(NamedTuple):
+    """A service with the summary of its tasks."""
+
+    service: Service
+    tasks: Sequence[Task]
+    summary: ServiceSummary
+    state: str
+
+
+@attrs.frozen
+class Contents:
+    """The objects from which a manager computes the swarm's health at the time ``now``."""
+
+    nodes: Sequence[Node] = ()
+    services: Sequence[Service] = ()
+    tasks: Sequence[Task] = ()
+    now: float = 0.0
+    stuck_objects: Sequence[str] = ()
+
+    @cached_property
+    def service_reports(self) -> list[ServiceReport]:
+        """The state of each service."""
+        nodes = {node.id: node for node in self.nodes}
+        tasks: dict[str, list[Task]] = {service.id: [] for service in self.services}
+        for task in self.tasks:
+            tasks.setdefault(task.service_id, []).append(task)
+        reports = []
+        for service in self.services:
+            summary = summarize(service, tasks[service.id], self.now, nodes)
+            state = service_state(service, summary)
+            reports.append(ServiceReport(service, tasks[service.id], summary, state))
+        return reports
+
+
+class Source(Protocol):
+    """The part of :class:`pyswarm.Cluster` from which the contents can be listed."""
+
+    _backend: Backend
+
+    @property
+    def nodes(self) -> Any: ...
+
+    @property
+    def services(self) -> Any: ...
+
+    @property
+    def tasks(self) -> Any: ...
+
+
+def stored_contents(backend: StoreBackend) -> Contents | None:
+    """Return the contents of this process's store; None on a worker. Call it in the node's loop."""
+    if not backend.is_manager:
+        return None
+    store, now = backend.store, backend.cluster_time()
+    stuck = stuck_objects(store.all("resource"), now)
+    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now, stuck)
+
+
+async def listed_contents(cluster: Source, status: Status) -> Contents | None:
+    """Return the contents as any kind of connection can list them; None on a worker."""
+    if not status.managers:
+        return None
+    nodes, services, tasks = [
+        [handle.value for handle in await collection.list(stale=True)]
+        for collection in (cluster.nodes, cluster.services, cluster.tasks)
+    ]
+    stuck = await object_problems(cluster._backend, stale=True)
+    return Contents(nodes, services, tasks, cluster._backend.cluster_time(), stuck)
+
+
+def assess(status: Status, contents: Contents | None) -> Health:
+    """Return the health of a swarm as the node with this status sees it."""
+    # An earlier release reports its own fault without a code.
+    faults = status.faults or ({"node": status.problem} if status.problem else {})
+    problems = list(_fault_problems(status.hostname, faults))
+    if "stopped" in faults:
+        return Health(False, tuple(problems))
+    if status.role is Role.WORKER or contents is None:
+        if not status.has_session:
+            problems.append(_problem("no-session", f"no session with a manager: {status.reason}"))
+        return Health(False, tuple(problems))
+    problems = [
+        *_leader_problems(status),
+        *problems,
+        *_node_problems(status, contents.nodes),
+        *_service_problems(contents),
+        *(_problem("object-stuck", text) for text in contents.stuck_objects),
+        *_voter_warnings(contents.nodes),
+    ]
+    is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
+    return Health(is_ready, tuple(dict.fromkeys(problems)))
+
+
+def _problem(code: str, *parts: str) -> Problem:
+    message = ": ".join(filter(None, parts))
+    return Problem(code, "error", f"{message}; {ADVICE[code]}" if code in ADVICE else message)
+
+
+def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:
+    return (_problem(code, f"node {name}", text) for code, text in faults.items())
+
+
+def _leader_problems(status: Status) -> Iterator[Problem]:
+    if status.leader_id:
+        return
+    voters = [manager for manager in status.managers if manager.is_voter]
+    answering = sum(manager.reachability != "unreachable" for manager in voters)
+    text = "the swarm has no leader, so nothing can change"
+    if voters and 2 * answering <= len(voters):
+        yield _problem("quorum-lost", text, f"only {answering} of {len(voters)} voters answer")
+    else:
+        yield _problem("no-leader", text)
+
+
+def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
+    unreachable = {one.node_id for one in status.managers if one.reachability == "unreachable"}
+    for node in nodes:
+        text = node_problem(node, is_unreachable=node.id in unreachable)
+        if not text:
+            continue
+        faults = reported_faults(node.description)
+        if node.id in unreachable:
+            yield _problem("manager-unreachable", text)
+        elif node.state is not NodeState.READY:
+            is_outage = node.message == faults.get(OUTAGE_CODE)
+            if not is_outage or node.id != status.node_id:
+                yield _problem(OUTAGE_CODE if is_outage else "node-down", text)
+        elif node.id != status.node_id or not status.problem:  # its own status is more recent
+            yield from _fault_problems(node.hostname or node.id, faults or {"node": node.message})
+
+
+def _service_problems(contents: Contents) -> Iterator[Problem]:
+    hostnames = {node.id: node.hostname for node in contents.nodes}
+    for service, tasks, summary, state in contents.service_reports:
+        if state in UNHEALTHY_STATES:
+            count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
+            activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
+            yield _problem("service", service.spec.name, count, summary.problem, activity)
+
+
+def _voter_warnings(nodes: Sequence[Node]) -> Iterator[Problem]:
+    running = sum(node.manager is not None and not has_stopped(node) for node in nodes)
+    if (wanted := wanted_voters(nodes)) is not None and running < wanted:
+        text = f"only {running} of {wanted} voters are running, and there is no spare"
+        yield attrs.evolve(_problem("few-voters", text), severity="warning")
