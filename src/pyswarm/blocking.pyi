@@ -94,6 +94,7 @@ from pyswarm.sdk.events import After
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.events import EventKind
 from pyswarm.sdk.handles import T as T__
+from pyswarm.sdk.health import Health
 from pyswarm.sdk.jobs import CompletedRun
 from pyswarm.sdk.jobs import P
 from pyswarm.sdk.jobs import T
@@ -578,6 +579,12 @@ class Cluster(Block[Cluster]):
         """
     def status(self) -> Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
+    def health(self) -> Health:
+        """Return whether this node is ready, and what is wrong with it or the swarm.
+
+        The answer comes from the node's own state, so it never waits for a leader. A worker knows
+        only its own problems. See docs/monitoring.md.
+        """
     def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
     def wait_stopped(self) -> str:
