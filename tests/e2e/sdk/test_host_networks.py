@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import threading
+import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -14,6 +15,7 @@ import trio
 import pyswarm
 from hosts import NEEDS_HOSTS, ip, on, switched
 from pyswarm import Cluster, PeerUnreachable
+from pyswarm.dataplane.overlay.task_networks import missing
 from pyswarm.ioutil.resolver import LookupFailed, Resolver
 from swarms import WAIT_S, free_ports
 
@@ -104,6 +106,27 @@ def test_init_join_and_the_dashboard_need_no_addresses_on_ipv6():
         assert url.startswith(f"https://[{IPV6[0]}]:8090/")
         get = f"urllib.request.urlopen({url!r}, context=ssl._create_unverified_context()).status"
         assert evaluate([second], get) == [200]
+
+
+@pytest.mark.long
+@NEEDS_HOSTS
+@pytest.mark.skipif(bool(missing()), reason=missing())
+def test_an_overlay_network_between_ip_versions_is_refused_with_the_cause(monkeypatch, capfd):
+    monkeypatch.delenv("PYSWARM_HOST_NETWORK", raising=False)
+    with switched(3) as (_, names), interpreters(names[:2], []) as (first, second):
+        add_ipv6(names, keeps_ipv4=True)
+        start = "(node := Cluster.init(listen_addr='0.0.0.0').start()).join_token('worker')"
+        [token] = evaluate([first], start)
+        join = f"Cluster.join('[{IPV6[0]}]', {token!r}, listen_addr='0.0.0.0').start().addr"
+        evaluate([second], join)
+        evaluate([first], "node.networks.create('back').id")
+        service = "command=['sleep', '60'], mode='global', networks=['back']"
+        evaluate([first], f"node.services.create('web', {service}).id")
+        logged, deadline = "", time.monotonic() + WAIT_S
+        while "one uses IPv4 and the other IPv6" not in logged:
+            assert time.monotonic() < deadline, logged
+            time.sleep(0.1)
+            logged += capfd.readouterr().err
 
 
 @pytest.mark.long

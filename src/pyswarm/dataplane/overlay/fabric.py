@@ -214,6 +214,7 @@ class Fabric:
             case OwnAddress() if rule.network_id in self._segments:
                 self._change_own_address("replace", rule)
             case Neighbour() if rule.network_id in self._segments:
+                _check_same_version(self._segments[rule.network_id].host, rule.host)
                 self._change_neighbour("replace", "replace", rule)
 
     def _remove(self, rule: Rule) -> None:
@@ -326,6 +327,16 @@ def dump_consistently(ask: Callable[[], Iterable[Any]]) -> list[Any]:
         with suppress(NetlinkDumpInterrupted):
             return list(ask())
     return list(ask())
+
+
+def _check_same_version(own: str, other: str) -> None:
+    if (":" in own) != (":" in other):
+        raise OSError(
+            errno.EAFNOSUPPORT,
+            f"an overlay network cannot connect this node at {own} with the node at {other}, "
+            "because one uses IPv4 and the other IPv6; give all nodes a data_path_addr of the "
+            "same IP version",
+        )
 
 
 def _bridge(segment: Segment) -> str:

@@ -7,6 +7,7 @@ each of its networks, and another interface to the outside (:meth:`TaskNetworks.
 
 from __future__ import annotations
 
+import errno
 import importlib.util
 import os
 import shutil
@@ -422,6 +423,8 @@ class TaskNetworks:
 
     def _report_failure(self, error: OSError) -> None:
         hint = "this kernel needs bridges, VXLAN and NAT by nftables, and the VXLAN port free"
+        if error.errno == errno.EAFNOSUPPORT:
+            hint = "check the IP version of each node's data path address"
         self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
 
 
