@@ -125,7 +125,9 @@ class AgentSession:
         changed = message.leader_addr not in ("", self._known_leader_addr)
         self._known_leader_addr = message.leader_addr
         with_leader = self.manager is not None and self.manager.addr == message.leader_addr
-        if changed and not (self.phase is Phase.OPEN and with_leader):
+        # A node that has just started learns of the leader while its first request is on its way.
+        is_first_request = self.phase is Phase.OPENING and not self.id and not self._failed_rounds
+        if changed and not (with_leader and (self.phase is Phase.OPEN or is_first_request)):
             return self._begin_round(now, message.leader_addr)
         if self.phase is Phase.IDLE and len(self.remotes):
             return self._begin_round(now)

@@ -130,7 +130,7 @@ async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, stat
                     break
             await stray.wait_ready(timeout=WAIT_S)
             assert (await stray.status()).swarm_id == (await main.status()).swarm_id
-            web = await stray.services.create("web", image="web", mode="global")
+            web = await stray.services.create("web", image="sleeper", mode="global")
             assert len((await web.wait_converged()).tasks) == 2
         assert own_executor.is_closed
     kept = storage.values if storage else os.listdir(tmp_path / "stray")
@@ -163,7 +163,7 @@ async def test_a_replica_whose_state_differs_joins_again(tmp_path: Path, monkeyp
         await group.start(0, 1, 2)
         number, cluster = next(item for item in group.running.items() if not item[1].is_leader)
         await cluster.objects(Setting).apply("colour", Setting("blue"))
-        web = await cluster.services.create("web", image="web", mode="global")
+        web = await cluster.services.create("web", image="sleeper", mode="global")
         await web.wait_converged()
         node_id, rows = cluster.node_id, cluster._backend.store._tables["resource"].rows
         for id, resource in rows.items():
