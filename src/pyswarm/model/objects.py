@@ -681,6 +681,8 @@ class Swarm(Serializable):
     """The sum of all corrections of the swarm's time while it ran, in seconds."""
     clock_rewound: float = attrs.field(default=0.0, metadata=since(5))
     """The seconds by which the swarm's time was set back in all. Fencing tokens include them."""
+    superseded_epoch: int | None = attrs.field(default=None, metadata=since(5))
+    """The epoch that accepts no more writes, because another swarm has taken over its backup."""
 
 
 @value

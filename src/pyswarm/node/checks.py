@@ -64,6 +64,11 @@ class ManagerChecks:
         self.due_at: float = inf
         """The monotonic time at which to call :meth:`work`."""
 
+    @property
+    def has_no_majority(self) -> bool:
+        """Whether the managers' states differ, and it is unknown which one is right."""
+        return self._has_no_majority
+
     def problems(self, now: float) -> list[str]:
         """Return what is wrong with this manager's clock, or with the managers' states."""
         problems = [NO_MAJORITY_PROBLEM] if self._has_no_majority else []

@@ -34,6 +34,7 @@ from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import RecoveredLog
 from pyswarm.node.inputs import PeersFound
+from pyswarm.node.leadership import is_superseded
 from pyswarm.node.machine import NodeMachine
 from pyswarm.node.manager import Manager
 from pyswarm.node.voters import REPLICAS_FORMAT
@@ -279,6 +280,8 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
     if manager is None or not manager.store.has_swarm or manager.replica.disk_refusal:
         return own
     swarm, replica = manager.store.swarm, manager.replica
+    if is_superseded(manager.store, replica):
+        return own  # nobody may join it
     state = stored_state(own, manager.store, replica.configuration)
     return attrs.evolve(
         state,

@@ -127,6 +127,14 @@ class RefuseDisk:
 
 
 @frozen
+class Supersede:
+    """The backup shows that this swarm was replaced, for this ``reason``. Its leader refuses writes
+    from now on, and stores that for later leaders."""
+
+    reason: str
+
+
+@frozen
 class Stop:
     """Stop cleanly. The node stays a member, and its tasks end within their grace periods, unless
     ``keep_tasks`` keeps them running."""
@@ -146,6 +154,7 @@ NodeInput = (
     | SessionBroken
     | PeersFound
     | RefuseDisk
+    | Supersede
     | Stop
 )
 

@@ -23,7 +23,7 @@ import attrs
 
 from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
-from pyswarm.errors import Internal, SwarmError, Unavailable
+from pyswarm.errors import FailedPrecondition, Internal, SwarmError, Unavailable
 from pyswarm.machine import Reason
 from pyswarm.model import (
     Identity,
@@ -107,6 +107,13 @@ no new tasks."""
 FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
 
+SUPERSEDED_FORMAT = 5
+SUPERSEDED = "this swarm accepts no writes, because its backup has continued without it"
+SUPERSEDED_HINT = (
+    "its state is kept and can be read; to join the newer swarm, restart the managers without "
+    "their state; to go on with this state instead, stop the newer swarm and force a new cluster"
+)
+
 
 class _PendingDecision(NamedTuple):
     """A turn that is being decided, in slices."""
@@ -148,6 +155,7 @@ class Leadership:
         self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
         self._solitary: Work | None = None
+        self.is_superseded: bool = is_superseded(store, replica)
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
         self._membership_index: int | None = None
@@ -240,6 +248,8 @@ class Leadership:
             return
         may_change_managers = isinstance(body, (JoinNode, UpdateNode))
         try:
+            if self.is_superseded and not isinstance(body, InternalBody):
+                raise FailedPrecondition(SUPERSEDED, hint=SUPERSEDED_HINT)
             if self._succession.missing:
                 self._succession.check(body)
             if may_change_managers:
@@ -321,6 +331,13 @@ class Leadership:
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
         """Queue the leader's own write as the next turn, which no other work will share."""
         self._solitary = Work(run, done)
+
+    def supersede(self, reason: str) -> None:
+        """Refuse all further writes, because another swarm has taken over the backup."""
+        self.is_superseded = True
+        self._out.observe("backup.superseded", "critical", reason=reason, hint=SUPERSEDED_HINT)
+        if self._store.swarm.format >= SUPERSEDED_FORMAT:  # otherwise each leader finds out anew
+            self._queue.append(Work(partial(_supersede, self._replica.epoch), _ignore_outcome))
 
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
@@ -717,6 +734,15 @@ def _run_in_scope(
 
 def _refuse(error: SwarmError, tx: Transaction) -> None:
     raise error
+
+
+def is_superseded(store: Store, replica: Replica) -> bool:
+    """Return whether a leader has stored that this swarm was replaced."""
+    return store.has_swarm and replica.epoch == store.swarm.superseded_epoch
+
+
+def _supersede(epoch: int, tx: Transaction) -> None:
+    tx.update(replace(tx.swarm, superseded_epoch=epoch), Reason("superseded"))
 
 
 def _end_forming(tx: Transaction) -> None:

@@ -70,6 +70,7 @@ from pyswarm.node.inputs import (
     SessionBroken,
     SnapshotSaved,
     Stop,
+    Supersede,
     Wake,
 )
 from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, RemovalDetector, join_request
@@ -228,6 +229,9 @@ class NodeMachine:
             case RefuseDisk(reason):
                 if self.manager is not None:
                     self.manager.replica.refuse_disk(reason)
+            case Supersede(reason):
+                if self.manager is not None and self.manager.leadership is not None:
+                    self.manager.leadership.supersede(reason)
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 
