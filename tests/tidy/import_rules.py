@@ -15,7 +15,7 @@ RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
 }
-PURE = RING_0 | RING_1 | {"node", "invariants", "sim"}  # rings 0-2
+PURE = RING_0 | RING_1 | {"node", "backups", "invariants", "sim"}  # rings 0-2
 IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "version", "trio", "msgpack"}  # for all I/O code
 FACADE = IO | {"runtime", "sdk"}  # for code that is built on the SDK
 
@@ -67,6 +67,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "docker.api": VOCABULARY | {"model", "store"},
     "compose": VOCABULARY | {"model", "document"},
     "node": VOCABULARY | RING_0 | RING_1 | {"typing_extensions"},  # for a TypeVar's default
+    "backups": VOCABULARY | RING_0 | RING_1 | {"node", "cryptography", "msgpack"},
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
     "docker": set(),
@@ -77,7 +78,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "docker.registry": IO | {"h11"},
     "dataplane": IO | {"cryptography", "dnslib", "pyroute2"},
     "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
-    "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
+    "runtime": IO | {"dataplane", "executors", "storage", "cryptography", "obstore"},
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "storage", "dataplane", "docker.registry"},
@@ -122,7 +123,8 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "__init__": None,
 }
 # Never imported at module level, so that importing the package does not load them.
-ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml")}
+ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml"), ("runtime", "obstore")}
+ONLY_INSIDE_FUNCTIONS |= {("backups", "cryptography")}
 
 # The standard modules that the pure packages may import. They do no I/O and never block.
 # fmt: off
@@ -148,6 +150,7 @@ STDLIB_EXCEPTIONS = {
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",
     ("env", "random.Random"): "the generator that Rng wraps",
+    ("backups", "os.PathLike"): "a path is accepted in place of a string",
     ("model", "zoneinfo.ZoneInfo"): "the rules of time zones, which are the same everywhere",
     ("model", "annotationlib.Format"): "the type hints of an application's values",
     ("model", "inspect"): "the same",
@@ -166,7 +169,7 @@ BANNED_CALLS = {"open", "print", "input", "breakpoint", "eval", "hash", "__impor
 BANNED_MEMBERS = {"datetime": CLOCKS, "date": CLOCKS, "math": INEXACT, "posixpath": DISK}
 
 # Installed by extras. Only the feature that an extra is for may import them.
-OPTIONAL = {"click", "rich", "yaml", "pytest", "pyroute2"}
+OPTIONAL = {"click", "rich", "yaml", "pytest", "pyroute2", "obstore"}
 OPTIONAL |= {"hypothesis", "sphinx"}
 HEAVY = {"trio", "cryptography", "jinja2", "dnslib", "h11"}
 MAY_LOAD = {  # on import, in a fresh process

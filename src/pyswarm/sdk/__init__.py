@@ -14,6 +14,7 @@ from pyswarm.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.agent import Executor as Executor
+    from pyswarm.backups.policy import BackupPolicy as BackupPolicy
     from pyswarm.invariants.state import Violation as Violation
     from pyswarm.ioutil.asyncio_host import run_in_asyncio as run_in_asyncio
     from pyswarm.ioutil.observe import Observer as Observer
@@ -172,6 +173,7 @@ else:
             """,
             "pyswarm.orchestrator.autoscale": "Rule",
             "pyswarm.raft": "RaftConfig",
+            "pyswarm.backups.policy": "BackupPolicy",
             "pyswarm.runtime.backup_info": "Backup",
             "pyswarm.runtime.bootstrap": """
                 Prepare Settings StateDir checked_token init_swarm join new_swarm remotes reopen

@@ -14,6 +14,7 @@ from pyswarm.exports import on_first_use
 if TYPE_CHECKING:
     from pyswarm.agent import Executor as Executor, LogLine as LogLine
     from pyswarm.agent.abilities import ReachesTasks as ReachesTasks
+    from pyswarm.backups.policy import BackupPolicy as BackupPolicy
     from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
     from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
     from pyswarm.ca.rotation import check_desired_root as check_desired_root
@@ -272,6 +273,7 @@ else:
             "pyswarm.orchestrator.work_queue": "WorkQueue",
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",
+            "pyswarm.backups.policy": "BackupPolicy",
             "pyswarm.runtime.backup_info": "Backup",
             "pyswarm.runtime.bootstrap": "StateDir",
             "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",
