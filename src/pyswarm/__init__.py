@@ -14,6 +14,7 @@ from pyswarm.exports import on_first_use
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
+    from pyswarm.backups.policy import BackupPolicy as BackupPolicy
     from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
     from pyswarm.daemon_client import Daemon as Daemon
     from pyswarm.docker.api.host_operations import (
@@ -176,6 +177,7 @@ if TYPE_CHECKING:
         plan as plan,
     )
     from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
+    from pyswarm.sdk.backends.local.restoring import restore as restore
     from pyswarm.sdk.controllers import (
         Controller as Controller,
         ControllerMetrics as ControllerMetrics,
@@ -278,6 +280,8 @@ _NAMES_BY_MODULE = {
     "pyswarm.orchestrator.autoscale": "Load by_cpu",
     "pyswarm.raft": "RaftConfig",
     "pyswarm.raftnode.statemachine": "StateMachine",
+    "pyswarm.backups.policy": "BackupPolicy",
+    "pyswarm.sdk.backends.local.restoring": "restore",
     "pyswarm.runtime.backup_info": "Backup",
     "pyswarm.runtime.codec": "decode_message encode_message",
     "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",

@@ -128,6 +128,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         admission: Sequence[sdk.AdmissionFunction] | None = None,
         ipam: Mapping[str, sdk.IpamDriver] | None = None,
         storage: sdk.Storage | None = None,
+        backup: sdk.BackupPolicy | str | os.PathLike[str] | None = None,
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
     ) -> Startable[Cluster]:
@@ -195,7 +196,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         shared: bool = False,
         **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
-        """Restart the node of the directory, or create a swarm if the directory holds none.
+        """Restart the node of the directory, or create a swarm if the directory holds none. With
+        ``backup``, it restores that instead of creating a swarm, unless the location is empty.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
@@ -232,8 +234,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
         stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
         default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
-        see each other may found two. The other keywords are those of :meth:`open_or_init`. See
-        docs/replicas.md.
+        see each other may found two, and with 0, none is ever founded. With ``backup``, replicas
+        without state restore it instead. The other keywords are those of :meth:`open_or_init`. See
+        docs/replicas.md and docs/backups.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.

@@ -22,6 +22,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm.backups.layout import DamagedBackup as DamagedBackup
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.node import NodeRecord
@@ -48,10 +49,6 @@ CHUNK_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this
 
 class NotABackup(FailedPrecondition):
     """The directory is not a backup, or the backup was never finished."""
-
-
-class DamagedBackup(FailedPrecondition):
-    """A file of the backup is missing, or its size or checksum is wrong."""
 
 
 @attrs.frozen

@@ -20,6 +20,7 @@ import trio
 
 from pyswarm.agent import Executor
 from pyswarm.agent.abilities import RestoresTasks
+from pyswarm.backups.founding import Empty, Restored
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import initial_state
 from pyswarm.dataplane.overlay import has_overlay_networking
@@ -33,7 +34,7 @@ from pyswarm.ioutil.addresses import advertise_address, is_local_address, listen
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.interpreter import checked_python
 from pyswarm.ioutil.loops import is_async
-from pyswarm.ioutil.observe import Observer
+from pyswarm.ioutil.observe import Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ipam import IpamDriver
@@ -51,6 +52,7 @@ from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.plugins import ADMISSION, FILTER, IPAM, PLUGINS_LABEL, STRATEGY, plugin_name
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import RaftConfig
+from pyswarm.runtime.backup_restore import claim_location
 from pyswarm.runtime.fips import check_fips, with_fips_mode
 from pyswarm.runtime.ipam_drivers import checked_drivers
 from pyswarm.runtime.location import (
@@ -66,6 +68,7 @@ from pyswarm.runtime.location import (
 )
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
+from pyswarm.runtime.object_store import BackupLocation, as_policy
 from pyswarm.runtime.recovery import ReopenOptions, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
@@ -127,11 +130,19 @@ class Settings:
     ipam: Mapping[str, IpamDriver] = attrs.field(factory=dict)
     plugins: tuple[str, ...] = ()
     storage: Storage | None = None
+    backup: BackupLocation | None = None
 
     @property
     def state(self) -> StateDir | Storage | None:
         """Where the node's state is kept."""
         return self.state_dir if self.storage is None else self.storage
+
+    def observe(self, event: str, level: str, **fields: object) -> None:
+        """Log an event before the node runs, and pass it to the observer."""
+        name = self.name or str(listen_address(self.listen_addr))
+        log_event(name, event, level, fields)
+        if self.observer is not None:
+            SafeObserver(self.observer, name).event(event, fields)
 
     def __attrs_post_init__(self) -> None:
         if self.storage is not None:
@@ -166,6 +177,8 @@ def settings(options: Mapping[str, Any]) -> Settings:
     }
     if "listen_addr" in values:
         values.setdefault("network", TlsNetwork())
+    if "backup" in values:
+        values["backup"] = BackupLocation(as_policy(values["backup"]))
     values = with_checked_plugins(values)
     availability = values.get("availability")
     if isinstance(availability, str):
@@ -327,8 +340,9 @@ def _new_seed() -> int:
 # -- creating a swarm
 
 
-def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
-    """Create a new swarm with this node as its first manager."""
+def init_swarm(settings: Settings, swarm: Swarm, *, is_claimed: bool = False) -> Prepare:
+    """Create a new swarm with this node as its first manager. It becomes the owner of the backup
+    location first, unless that ``is_claimed`` already."""
     settings = with_listener(settings)
 
     async def prepare() -> PreparedNode:
@@ -343,7 +357,10 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
             initial_swarm = with_fips_mode(swarm, description)
             identity = Identity(new_id(Rng(_new_seed())), Role.MANAGER, swarm.id)
             location = closing.location = _reserve_address(settings)
-            location.use_credentials(disk, await first_credentials(location, swarm, identity))
+            credentials = await first_credentials(location, swarm, identity)
+            if settings.backup is not None and not is_claimed:
+                await claim_location(settings.backup, swarm, settings.observe, may_restore=False)
+            location.use_credentials(disk, credentials)
             return await _create_node(
                 *(settings, disk, location, executor, description, identity),
                 bootstrap=initial_swarm,
@@ -352,6 +369,31 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
             )
 
     return prepare
+
+
+async def restore_swarm(
+    settings: Settings, restored: Restored, *, is_forming: bool = False
+) -> PreparedNode:
+    """Continue the swarm of a backup, with this node as its only manager."""
+    settings, swarm = with_listener(settings), restored.store.swarm
+    disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
+    async with _CloseOnError(disk) as closing:
+        if recovered.is_init_unfinished:
+            await disk.forget()
+        else:
+            _check_new(recovered)
+        location = closing.location = _reserve_address(settings)
+        record, log = restored.as_sole_manager(
+            location.addr,
+            Rng(_new_seed()),
+            is_forming=is_forming,
+            availability=settings.availability,
+        )
+        location.use_credentials(disk, await first_credentials(location, swarm, record.identity))
+        await disk.install(record, log)
+        source = restored.state.record
+        settings.observe("backup.restored", "warning", version=source.index, time=source.time)
+        return await _rebuild_node(settings, disk, RecoveredState(record, log), location)
 
 
 def _initial_unlock_key(settings: Settings, swarm: Swarm) -> UnlockKey | None:
@@ -609,8 +651,8 @@ def check_has_node(state_dir: StateDir, has_node: bool) -> None:
 
 
 def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Prepare:
-    """Restart the node of the state directory, or create a new swarm if the directory holds no
-    node."""
+    """Restart the node of the state directory. If the directory holds no node, restore the backup
+    or create a new swarm."""
     check_has_state(settings.state)
 
     async def prepare() -> PreparedNode:
@@ -618,7 +660,15 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Pre
         disk, recovered = await reopen_disk(settings.state, how)
         if recovered.record is None or recovered.is_init_unfinished:
             await disk.aclose()
-            return await init_swarm(settings, swarm)()
+            if settings.backup is None:
+                return await init_swarm(settings, swarm)()
+            found = await claim_location(
+                settings.backup, swarm, settings.observe, unlock_key=how.unlock_key
+            )
+            if not isinstance(found, Empty):
+                return await restore_swarm(settings, found)
+            settings.observe("backup.empty", "warning", location=settings.backup.policy.location)
+            return await init_swarm(settings, swarm, is_claimed=True)()
         return await resume(settings, disk, recovered)
 
     return prepare

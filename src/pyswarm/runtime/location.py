@@ -24,7 +24,7 @@ from pyswarm.node.record import NodeRecord
 from pyswarm.runtime.network import Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
-from pyswarm.runtime.tls.external import issue
+from pyswarm.runtime.tls.external import SigningFunction, issue
 
 NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
@@ -224,6 +224,13 @@ async def first_credentials(
     the certificate authority is external."""
     if not isinstance(location.network, NodeNetwork):
         return None
+    return await issue_credentials(swarm, identity, location.network.external_ca)
+
+
+async def issue_credentials(
+    swarm: Swarm, identity: Identity, external: SigningFunction | None
+) -> Credentials:
+    """Return a new key, with a certificate from the swarm's certificate authority."""
     key, csr = joining.new_key_and_csr()
     chain = await issue(
         swarm.root_ca,
@@ -231,7 +238,7 @@ async def first_credentials(
         identity,
         now=SystemClock().realtime(),
         expiry_s=swarm.spec.ca.node_cert_expiry,
-        external=location.network.external_ca,
+        external=external,
     )
     return Credentials(key, chain, swarm.root_ca.cert)
 

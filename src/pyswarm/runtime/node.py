@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
@@ -92,6 +92,9 @@ from pyswarm.storage.protocol import SyncTimes
 from pyswarm.store import Commit, Store
 from pyswarm.store.records import keeps_records
 
+if TYPE_CHECKING:
+    from pyswarm.runtime.backup_stream import BackupStream
+
 REQUEST_TIMEOUT_S = 20.0
 """The default timeout of a request: the same as Docker's."""
 
@@ -147,6 +150,8 @@ class RunningNode:
         self.lag_s: float = 0.0
         self.peer_problem: str = ""
         """The description of a second swarm behind this replica's name, or ""."""
+        self.backup: BackupStream | None = None
+        """The continuous backup, if the node was started with ``backup``."""
         self.passes_executor_on: bool = False
         """Whether the executor stays open for another node if this node's disk is refused."""
         self.ended: trio.Event = trio.Event()
@@ -154,7 +159,7 @@ class RunningNode:
         config = machine.config
         ticks = (config.raft or RaftConfig(id=1)).election_timeout_ticks
         self._lag = LagMonitor(
-            ticks * config.tick_s / 2, lambda fields: self._observe("loop.late", "warning", fields)
+            ticks * config.tick_s / 2, lambda fields: self.observe("loop.late", "warning", fields)
         )
         self._rng = Rng(int.from_bytes(entropy(16), "big"))
         self._disk = disk
@@ -196,14 +201,14 @@ class RunningNode:
     def _create_data_plane(self, network: Network) -> None:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
         self.names: TaskNames = TaskNames(self.networks, self._disk.path)
-        self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
+        self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self.observe)
         self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.
         is_standalone = isinstance(network, DefaultNetwork) and simulated_clock() is None
         self.mesh: Mesh = Mesh(
             self.machine.agent,
             self.endpoint,
-            self._observe,
+            self.observe,
             self.overlay,
             is_standalone=is_standalone,
         )
@@ -536,7 +541,8 @@ class RunningNode:
         if self._lag.note(late, self.clock.monotonic()) and self.machine.is_leader:
             self.driver.post(Call(0, HandOver()))
 
-    def _observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
+    def observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
+        """Log an event, and pass it to the observer."""
         self._perform(Observed(event, fields, level))
 
     def _on_halted(self, halted: Halted) -> None:

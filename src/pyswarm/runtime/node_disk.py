@@ -146,11 +146,24 @@ class Disk:
         else:
             self._submit(ready, done)
 
-    async def write_now(self, hard_state: HardState, entries: tuple[Entry, ...] = ()) -> None:
+    async def write_now(
+        self,
+        hard_state: HardState,
+        entries: tuple[Entry, ...] = (),
+        snapshot: Snapshot | None = None,
+    ) -> None:
         """Write to the log of a node that is not running. Raises the disk's errors."""
         written = Waiter()
-        self.persist(Ready(0, hard_state, entries), lambda error: written.answer(None, error))
+        ready = Ready(0, hard_state, entries, snapshot=snapshot)
+        self.persist(ready, lambda error: written.answer(None, error))
         await written.wait()
+
+    async def install(self, record: NodeRecord, log: RecoveredLog) -> None:
+        """Write a restored manager to an empty disk. An interrupted write leaves a disk that
+        :attr:`~RecoveredState.is_init_unfinished`."""
+        self.belongs_to(record.identity)
+        self.save(RECORD, record.to_bytes())
+        await self.write_now(log.hard_state, log.entries, log.snapshot)
 
     def _submit(self, ready: Ready, done: Done) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)

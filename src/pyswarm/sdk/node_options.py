@@ -61,6 +61,9 @@ class NodeOptions(SharedOptions, total=False):
     """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
     storage: core.Storage | None
     """A key-value store for the node's state, in place of a ``state_dir``."""
+    backup: core.BackupPolicy | str | os.PathLike[str] | None
+    """Where the swarm backs itself up continuously while this node leads. Without state,
+    ``Cluster.form`` and ``open_or_init`` restore that backup. See docs/backups.md."""
     advertise_addr: str | None
     """The address at which other nodes reach this one. Without a ``listen_addr``, the node listens
     there if this host has the address."""

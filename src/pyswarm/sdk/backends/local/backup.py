@@ -141,7 +141,7 @@ def check_source(source: Path) -> None:
         verify(source)
 
 
-def _restored_address(text: str, *, has_certificate: bool) -> str:
+def restored_address(text: str, *, has_certificate: bool) -> str:
     """Return the address as a starting node would advertise it. Raises ``InvalidArgument``."""
     if has_certificate:
         return str(advertise_address(text, split(DEFAULT_LISTEN)))
@@ -161,7 +161,7 @@ async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str 
             raise FailedPrecondition(f"{path} holds no node")
         addr = recovered.record.addr
         if (wanted := trimmed(advertise_addr)) and wanted != addr:
-            addr = _restored_address(wanted, has_certificate=disk.certificates.load() is not None)
+            addr = restored_address(wanted, has_certificate=disk.certificates.load() is not None)
         forced = await make_new_cluster(disk, recovered, addr)
         assert forced.record is not None
         disk.save(RECORD, forced.record.to_bytes())

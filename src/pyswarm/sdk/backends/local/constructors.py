@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import Prepare, Settings
+from pyswarm.runtime.object_store import as_policy
 from pyswarm.runtime.recovery import resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.authority import Pem, parse_root
@@ -118,6 +119,8 @@ def _form(
     unlock_key: str | None,
     **options: Any,
 ) -> StartPlan:
+    if options.get("backup") is not None:
+        options["backup"] = as_policy(options["backup"], secret)
     settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
     settings = bootstrap.with_listener(settings)
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)

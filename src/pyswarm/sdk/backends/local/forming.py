@@ -1,4 +1,5 @@
-"""Starts the node of ``Cluster.form``: it reopens its state, joins its peers' swarm, or founds one.
+"""Starts the node of ``Cluster.form``: it reopens its state, joins its peers' swarm, restores the
+backup, or founds a swarm.
 
 :mod:`pyswarm.node.formation` makes the decision, and this module does the I/O. While a replica has
 no state, it answers its peers at the node's address, with a temporary certificate. Once its node
@@ -25,6 +26,8 @@ import attrs
 import trio
 
 from pyswarm.agent import DescriptionChanged
+from pyswarm.backups.founding import Founder, InUse, Restored
+from pyswarm.backups.requests import BackupUnavailable
 from pyswarm.ca import FingerprintMismatch, RootCA
 from pyswarm.errors import (
     FailedPrecondition,
@@ -37,7 +40,6 @@ from pyswarm.errors import (
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm.ioutil.observe import SafeObserver, log_event
 from pyswarm.ioutil.resolver import PATIENCE_S
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
@@ -68,6 +70,7 @@ from pyswarm.node.peer_watch import WATCH_EVERY_S, PeerWatch, foreign_problem, h
 from pyswarm.raft import latest_configuration
 from pyswarm.raft.starts import OUTDATED
 from pyswarm.runtime import bootstrap
+from pyswarm.runtime.backup_restore import in_use_error, new_founder
 from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
 from pyswarm.runtime.node_disk import Disk, RecoveredState, set_aside
@@ -95,6 +98,11 @@ RESTART_LOOKUP_S = 12.0  # a restart outwaits two dead name servers, and then go
 VOTE_S = 10.0
 """How long a replica waits to fill a vacant voter position before the ``async with`` block is
 entered. A deployment platform takes that as the signal that it may stop the next replica."""
+
+FOUNDING = (
+    "no peer has state and there is no backup to restore, so this replica founds an empty swarm; "
+    "if data was expected, stop the replicas, and check their volumes and the backup location"
+)
 
 TEMPORARY_EXPIRY_S = 24 * 3600.0  # callers do not verify the temporary certificate
 
@@ -124,8 +132,9 @@ class ReplicaStartup:
         self._peers = PeerList.parse(peers, managers, secret, self._listen)
         self._policy = _checked_policy(self._peers, settings, elastic, bootstrap_expect)
         self._starts_one_by_one = bootstrap_expect == 1 or (
-            self._policy.bootstrap_expect < self._peers.managers
+            bootstrap_expect != 0 and self._policy.bootstrap_expect < self._peers.managers
         )
+        self._may_found = bootstrap_expect != 0
         self._labels = {**settings.labels, REPLICA_LABEL: self._policy.label}
         self.settings: Settings = attrs.evolve(settings, labels=self._labels)
         """The node's settings. Their labels are updated when the replica's policy changes."""
@@ -269,10 +278,14 @@ class ReplicaStartup:
                 self._observe("form.set-aside", "warning", reason=outcome, kept=kept)
         self._is_new = True
         settings = attrs.evolve(self.settings, advertise_addr=addr)
+        if isinstance(decision, Restored):
+            return await bootstrap.restore_swarm(
+                settings, decision, is_forming=self._swarm.is_forming
+            )
         if isinstance(decision, FoundSwarm):
-            self._observe("form.founding", "info")
+            self._observe("form.founding", "warning", reason=FOUNDING)
             swarm, self._swarm = self._swarm, _another_swarm(self._swarm)
-            return await bootstrap.init_swarm(settings, swarm)()
+            return await bootstrap.init_swarm(settings, swarm, is_claimed=True)()
         self._observe("form.joining", "info", peers=list(decision.managers))
         try:
             return await bootstrap.join(settings, decision.managers, decision.token)()
@@ -352,13 +365,14 @@ class ReplicaStartup:
         own_addrs = {addr for addr in listed if self._peers.is_own(addr)}
         return own_addrs.pop() if len(own_addrs) == 1 else None
 
-    async def _decide(self, swarm_id: str = "") -> tuple[FoundSwarm | Join, str | None]:
+    async def _decide(self, swarm_id: str = "") -> tuple[FoundSwarm | Restored | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise. With
         ``swarm_id``, the only possible decision is to join that swarm."""
         own = attrs.evolve(self._new_peer_state(self._configured_addr()), swarm_id=swarm_id)
         formation = Formation(own, self._policy.bootstrap_expect)
         formation.list_peers(self._successors, trio.current_time())  # DNS may not list them
-        pause = PAUSE_FIRST_S
+        pause, backup = PAUSE_FIRST_S, self.settings.backup
+        founder = None if backup is None else new_founder(backup, self._open_options.unlock_key)
         async with self._serve_surveys(lambda _: formation.own):
             while True:
                 addrs, unresolved = await self._current_peers()
@@ -367,7 +381,12 @@ class ReplicaStartup:
                     **await self._peers.survey(formation.own.peers, formation.own),
                     **unresolved,
                 }
-                decision = formation.step(survey, is_first=await self._is_first(survey, formation))
+                decision: FoundSwarm | Restored | Join | Wait = formation.step(
+                    survey, is_first=await self._is_first(survey, formation)
+                )
+                if isinstance(decision, FoundSwarm):
+                    addr = formation.own.addr or _find_run(survey, formation.own.run) or ""
+                    decision = await self._consult_backup(founder, formation.own, addr)
                 if not isinstance(decision, Wait):
                     self._first_survey = survey
                     own_addr = _find_run(survey, formation.own.run) or self._own_addr(addrs)
@@ -378,6 +397,36 @@ class ReplicaStartup:
                 self._note_waiting(decision.reason)
                 await trio.sleep(pause)
                 pause = min(pause * 1.5, PAUSE_MAX_S)
+
+    async def _consult_backup(
+        self, founder: Founder | None, own: PeerState, addr: str
+    ) -> FoundSwarm | Restored | Join | Wait:
+        """Decide what to do, now that the peers would let this replica found a swarm."""
+        backup = self.settings.backup
+        if backup is not None and founder is not None:
+            self._reason = Unavailable(f"waiting for the backup at {backup.policy.location}")
+            try:
+                found = await backup.run(
+                    founder.attempt(self._swarm if self._may_found else None, addr)
+                )
+            except BackupUnavailable as error:
+                return Wait(error)
+            if isinstance(found, Restored):
+                return found
+            if isinstance(found, InUse):
+                others = [other for other in found.head.addrs if other != addr]
+                joining = found.join(await self._peers.survey(others, own))
+                return joining or Wait(in_use_error(backup, found))
+        if self._may_found:
+            return FoundSwarm()
+        return Wait(
+            PeerUnreachable(
+                "waiting for a swarm to join or a backup to restore: none was found, and "
+                "bootstrap_expect=0 forbids founding an empty swarm",
+                hint="check the peers and the backup location; for the very first start, leave "
+                "out bootstrap_expect",
+            )
+        )
 
     async def _current_peers(self) -> tuple[list[str], dict[str, NoAnswer]]:
         """Resolve the peers however long it takes, since a swarm must not be founded on old
@@ -612,10 +661,7 @@ class ReplicaStartup:
             self._observe("form.waiting", "warning", peers=peers, reason=reason.message)
 
     def _observe(self, event: str, level: str, **fields: object) -> None:
-        name = self.settings.name or str(self._listen)
-        log_event(name, event, level, fields)
-        if self.settings.observer is not None:
-            SafeObserver(self.settings.observer, name).event(event, fields)
+        self.settings.observe(event, level, **fields)
 
 
 async def _with_stored_state(own: PeerState, log: RecoveredLog, survey: Survey) -> PeerState:
@@ -649,13 +695,16 @@ def _checked_policy(
     if not isinstance(elastic, bool | None):
         raise InvalidArgument(f"elastic must be True, False or None, not {shown(elastic)}")
     expect = peers.managers if expect is None else expect
-    if type(expect) is not int or expect < 1:
-        raise InvalidArgument(f"bootstrap_expect must be a positive integer, not {shown(expect)}")
+    if type(expect) is not int or expect < 0:
+        raise InvalidArgument(
+            f"bootstrap_expect must be a positive integer or 0, not {shown(expect)}"
+        )
     if expect > len(peers.entries) and not peers.is_single_dns_name:
         raise InvalidArgument(
             f"bootstrap_expect is {expect}, but there are only {len(peers.entries)} peers"
         )
     is_elastic = peers.is_single_dns_name if elastic is None else elastic
+    expect = max(expect, 1)  # a restore needs one replica
     return ReplicaPolicy(peers.managers, expect, is_elastic, availability=settings.availability)
 
 

@@ -25,6 +25,7 @@ from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription
 from pyswarm.node import FromExecutor
 from pyswarm.runtime import callers
+from pyswarm.runtime.backup_stream import BackupStream
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, PreparedNode, Settings, describe_node
 from pyswarm.runtime.commit_hint import restore_commit_hint, save_commit_hints
 from pyswarm.runtime.ipam_drivers import IpamDrivers
@@ -81,15 +82,19 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
         check_node_can_run()
         async with run_prepared(settings, await prepare()) as member:
             await wait(member)
+            if member.node.backup is not None:
+                await member.node.backup.wait_started()
             yield member
 
 
 @asynccontextmanager
 async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncIterator[Member]:
     """Run a prepared node with its background tasks for the duration of the block."""
+    stream: BackupStream | None = None
     try:
         restore_commit_hint(prepared.machine, prepared.disk)
         async with (
+            trio.open_nursery() as node_tasks,  # these end by themselves once the node has halted
             run_node(
                 prepared.machine,
                 disk=prepared.disk,
@@ -111,9 +116,14 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
                 nursery.start_soon(keep_frozen, lambda: prepared.machine.is_leader)
+            if settings.backup is not None:
+                stream = node.backup = BackupStream(node, settings.backup)
+                node_tasks.start_soon(stream.run)
             try:
                 yield Member(node, trio_loop(), nursery, prepared.disk)
             finally:
+                if stream is not None:
+                    stream.note_stopping()
                 nursery.cancel_scope.cancel()
     finally:
         await prepared.disk.aclose()
@@ -126,6 +136,7 @@ def _check_clock(settings: Settings) -> None:
     if virtual_clock() is None and getattr(clock, "autojump_threshold", None) != 0:
         return
     uses_files = not isinstance(settings.state, MemoryDirectory | None)
+    uses_files |= settings.backup is not None
     if uses_files or isinstance(settings.network, TlsNetwork):
         raise InvalidArgument(
             f"a node with {'persistent state' if uses_files else 'a TLS network'} needs real "

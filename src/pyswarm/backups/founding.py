@@ -1,0 +1,203 @@
+"""Decides whether a node without state restores the backup, founds an empty swarm, or waits.
+
+The node must create the record after the head before it starts, so of several nodes exactly one
+does. That record, the *claim*, names the new owner and describes the same state as the head, so
+nothing is lost if its writer dies. A node claims only a location that is empty, was closed by its
+owner, or has had no new record for :data:`SILENCE_S` by the node's own monotonic clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from pyswarm.backups import layout
+from pyswarm.backups.layout import Codec, Record
+from pyswarm.backups.reader import Reader, State
+from pyswarm.backups.requests import Create, Get, Procedure
+from pyswarm.env import Rng
+from pyswarm.errors import AlreadyExists, FailedPrecondition
+from pyswarm.ids import new_id
+from pyswarm.machine import Reason
+from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, Role, Swarm, replace
+from pyswarm.model.replicas import is_replica
+from pyswarm.model.states import Availability
+from pyswarm.node import NodeRecord, RecoveredLog
+from pyswarm.node.checks import CHECKS_FORMAT
+from pyswarm.node.formation import Join, Survey, states_of
+from pyswarm.node.membership import member_context
+from pyswarm.node.nodes import drop_replica
+from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, latest_configuration
+from pyswarm.raft.configuration import FORCED_ID_STEP
+from pyswarm.raft.disaster import new_epoch
+from pyswarm.store import Store
+
+HEARTBEAT_S = 8.0
+"""The longest time between two records of a running swarm."""
+
+SILENCE_S = 20.0
+"""How long a location must stay unchanged before its owner counts as gone. That allows for a lost
+heartbeat and an election."""
+
+TOKEN_MARGIN_S = 3600.0
+"""A restore moves fencing tokens this far beyond those at the time of the head. They then exceed
+the tokens of the lost last writes, even if the new host's clock is behind."""
+
+
+class Silence:
+    """Measures how long a head has been the head."""
+
+    def __init__(self) -> None:
+        self._sequence, self._since = 0, 0.0
+        self.has_moved: bool = False
+        """Whether the head has changed while it was watched."""
+
+    def is_abandoned(self, head: Record, asked_at: float, now: float) -> bool:
+        """Return whether the owner is gone. ``head`` was read between ``asked_at`` and ``now``."""
+        if head.sequence != self._sequence:
+            self.has_moved = bool(self._sequence)
+            self._sequence, self._since = head.sequence, now
+        return head.is_closed or asked_at >= self._since + SILENCE_S
+
+
+@attrs.frozen
+class Restored:
+    """A backup's state, as the start of a new epoch."""
+
+    state: State
+    store: Store
+    epoch: int
+    token_time: float
+
+    def as_sole_manager(
+        self,
+        addr: str,
+        rng: Rng,
+        *,
+        is_forming: bool = False,
+        availability: Availability = Availability.ACTIVE,
+    ) -> tuple[NodeRecord, RecoveredLog]:
+        """Return the disk contents of the swarm's only manager.
+
+        It takes the place of the manager that wrote the state, so that workers recognize it. If
+        that was a replica of ``Cluster.form``, it is a new node instead, because the replica may
+        return, and the former replicas are removed.
+        """
+        state, store = self.state, self.store
+        before = latest_configuration(state.snapshot, state.entries)
+        member_id = before.next_member_id + FORCED_ID_STEP
+        tx, reason = store.begin(state.index + 1, store.stamp), Reason("new-cluster")
+        node: Node = store.node(state.record.node_id) or Node("")
+        if not node.id or is_replica(node):
+            for former in filter(is_replica, list(store.nodes())):
+                drop_replica(tx, former)
+            spec = NodeSpec(availability=availability)
+            node = tx.create(Node(new_id(rng), spec, description=node.description), reason)
+        status = ManagerStatus(member_id, addr, self.epoch)
+        spec = replace(node.spec, desired_role=Role.MANAGER)
+        tx.update(replace(node, spec=spec, role=Role.MANAGER, addr=addr, manager=status), reason)
+        swarm = replace(tx.swarm, is_forming=is_forming)
+        if swarm.format >= CHECKS_FORMAT:
+            rewound = self.token_time + TOKEN_MARGIN_S - store.stamp
+            swarm = replace(swarm, clock_rewound=max(rewound, swarm.clock_rewound))
+        tx.update(swarm, reason)
+        # The former members are left out of the whole log. A joining manager would otherwise try
+        # to reach them while it catches up, at addresses that may belong to the new members.
+        member = Member(member_id, True, member_context(node.id, addr))
+        configuration = Configuration((member,), member_id + 1, self.epoch)
+        snapshot = attrs.evolve(state.snapshot, configuration=configuration)
+        entries = [
+            entry
+            if entry.kind is EntryKind.NORMAL
+            else entry._replace(kind=EntryKind.NOOP, data=b"")
+            for entry in state.entries
+        ]
+        term = state.record.term + 1
+        entries.append(Entry(tx.version, term, EntryKind.NORMAL, store.encode(tx)))
+        record = NodeRecord(Identity(node.id, Role.MANAGER, swarm.id), addr, member_id, self.epoch)
+        hard_state = HardState(term, None, self.epoch)
+        return record, RecoveredLog(member_id, hard_state, snapshot, tuple(entries))
+
+
+def restored(reader: Reader, record: Record, head: Record) -> Procedure[Restored]:
+    """Download and rebuild the state of ``record``."""
+    state = yield from reader.load(record)
+    return Restored(state, state.replay(), new_epoch(0, reader.codec.entropy), head.token_time)
+
+
+@attrs.frozen
+class InUse:
+    """The decision to wait, because the owner of ``head`` may be running."""
+
+    head: Record
+
+    def join(self, survey: Survey) -> Join | None:
+        """Return the decision to join the owner, if a manager has answered at ``head.addrs``."""
+        managers = {
+            addr: peer.manager_token or peer.token
+            for addr, peer in states_of(survey).items()
+            if peer.token and peer.has_leader
+            if layout.owner_name(peer.swarm_id, peer.epoch) == self.head.owner
+        }
+        return Join(tuple(managers), next(iter(managers.values()))) if managers else None
+
+
+@attrs.frozen
+class Empty:
+    """The location holds no state. It was claimed for the new swarm, if there is one."""
+
+
+class Founder:
+    """One node's attempts to become the owner of a location."""
+
+    def __init__(self, reader: Reader, now: Callable[[], float]) -> None:
+        self._reader = reader
+        self._now = now
+        self.silence: Silence = Silence()
+
+    def attempt(
+        self, swarm: Swarm | None, addr: str = "", *, may_restore: bool = True
+    ) -> Procedure[Restored | Empty | InUse]:
+        """Claim the location for its own state, or else for the new ``swarm``. Raises the errors of
+        :class:`~.reader.Reader`, and ``AlreadyExists`` for a state unless it ``may_restore``."""
+        reader = self._reader
+        while True:
+            asked_at = self._now()
+            head = yield from reader.head()
+            if head is None:
+                yield from reader.check_empty()
+                head = Record()
+            elif head.snapshot is not None and not may_restore:
+                raise AlreadyExists(
+                    f"the location holds the backup of swarm {head.swarm_id}",
+                    hint="restore it with Cluster.open_or_init or `pyswarm restore`, or give the "
+                    "new swarm another location",
+                )
+            elif not self.silence.is_abandoned(head, asked_at, self._now()):
+                return InUse(head)
+            outcome: Restored | Empty = Empty()
+            if head.snapshot is not None:
+                outcome = yield from restored(reader, head, head)
+                owner, key = layout.owner_name(outcome.store.swarm.id, outcome.epoch), reader.key
+            elif swarm is not None:
+                owner, key = layout.owner_name(swarm.id, 0), layout.backup_key(swarm)
+            else:
+                return outcome
+            claim = head.successor(owner, addrs=(addr,) if addr else (), is_closed=False)
+            if (yield from create_exclusively(reader.codec, claim, key)):
+                return outcome
+
+
+def create_exclusively(codec: Codec, record: Record, key: bytes) -> Procedure[bool]:
+    """Store a record; return False if another writer was first. Raises ``FailedPrecondition`` for a
+    store that overwrites objects instead."""
+    request = Create(layout.record_name(record.sequence), codec.encode(record, key))
+    if not (yield request):  # a client that retries after a lost reply finds its own object
+        return bool((yield Get([request.name])) == [request.data])
+    if (yield request):
+        raise FailedPrecondition(
+            "the backup location ignores conditional writes, so two swarms could write to it",
+            hint="use a store that supports If-None-Match, or a later version of this one",
+        )
+    return True

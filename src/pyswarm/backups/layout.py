@@ -1,0 +1,330 @@
+"""The objects at a backup location, and their encryption.
+
+::
+
+    log/NUMBER                      a record
+    snapshots/SEQUENCE-ID-PART      a part of a snapshot
+
+**Records** have consecutive sequence numbers. An object is created only if its name is free, and is
+never changed. Of several writers that have read the same newest record, the *head*, exactly one can
+therefore add the next. Each record describes a whole state: a snapshot, and the records whose log
+entries follow it. It may carry new entries itself; without them it is a sign of life. The names
+count down, so that a listing begins with the head.
+
+**Keys.** The *backup key* is derived from the swarm's first sealing key, so every manager has it
+and it never changes. Each record contains it, encrypted with each of the writer's secrets. It
+encrypts the record's description. Entries and snapshots are encrypted with the *state key*, which
+also depends on the unlock key while autolock is on. Each ciphertext is AES-256-GCM under a key of
+its own, and is bound to its object's name.
+
+An object is ``MAGIC``, one byte for the format, and its content. Entries and snapshots are the
+record bodies of :mod:`pyswarm.raft.records`.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import attrs
+import msgpack
+
+from pyswarm.env import Entropy
+from pyswarm.errors import FailedPrecondition, WrongSecret
+from pyswarm.model import Swarm
+from pyswarm.raft import Entry, Snapshot, records
+
+MAGIC = b"PYSWMBAK"
+FORMAT = 1
+LOG, SNAPSHOTS = "log", "snapshots"
+
+PART_BYTES = 4 * 1024 * 1024
+"""The size of a snapshot's parts. A part is encrypted in the node's loop, in about 5 ms."""
+
+FORMER_OWNERS_MAX = 256
+"""How many earlier owners a record remembers. An older one cannot tell that it was replaced."""
+
+_SEQUENCE_MAX = 16**12 - 1
+_RECORD_NAME = re.compile(rf"{LOG}/([0-9a-f]{{12}})")
+_PART_NAME = re.compile(rf"{SNAPSHOTS}/([0-9a-f]{{12}})-[0-9a-f]+-[0-9]+")
+_SALT_BYTES = 16
+_NONCE = bytes(12)  # each key encrypts only once
+
+
+class DamagedBackup(FailedPrecondition):
+    """A part of the backup is missing, or is not as it was written."""
+
+
+def damaged(name: str, what: str = "is damaged") -> DamagedBackup:
+    """Return the error for an object that cannot be used."""
+    return DamagedBackup(
+        f"{name} {what} in the backup",
+        hint="put the object back, or restore an earlier time to a new location with "
+        "`pyswarm restore --at`",
+        details={"file": name},
+    )
+
+
+@attrs.frozen
+class StoredSnapshot:
+    """A record's reference to a snapshot."""
+
+    name: str
+    parts: int
+    size: int
+    index: int
+    sequence: int
+    """Records before this one have no entries that follow the snapshot."""
+    age: float
+    """The backup's :attr:`Record.age` when the snapshot was taken."""
+    lock: str
+    """The :attr:`StateKey.lock` of the snapshot and of the entries that follow it."""
+
+    @property
+    def names(self) -> list[str]:
+        return [f"{self.name}-{part}" for part in range(self.parts)]
+
+
+@attrs.frozen(kw_only=True)
+class Record:
+    """The description in a record. Fields may be added; readers ignore those they do not know."""
+
+    sequence: int = 0
+    owner: str = ""
+    """The swarm and epoch that may write the next record; see :func:`owner_name`."""
+    former_owners: tuple[str, ...] = ()
+    node_id: str = ""
+    """The manager that wrote the state."""
+    addrs: tuple[str, ...] = ()
+    """The addresses of the owner's managers."""
+    is_closed: bool = False
+    """Whether the owner's last manager has stopped."""
+    time: float = 0.0
+    """The cluster time at which the state was read."""
+    token_time: float = 0.0
+    """That time plus ``Swarm.clock_rewound``, from which fencing tokens are made."""
+    age: float = 0.0
+    """The seconds since the first record, by monotonic clocks. Retention is measured in it."""
+    oldest: int = 1
+    """The first record that can still be restored."""
+    snapshot: StoredSnapshot | None = None
+    """None while a newly founded swarm has not stored its state yet."""
+    segments: tuple[tuple[int, int], ...] = ()
+    """The ranges of the records with entries after the snapshot, both ends included."""
+    segment_bytes: int = 0
+    index: int = 0
+    term: int = 0
+    """The index and term of the state's last entry."""
+    has_data: bool = False
+
+    @property
+    def swarm_id(self) -> str:
+        return self.owner.partition("/")[0]
+
+    def segment_sequences(self) -> list[int]:
+        return [number for first, last in self.segments for number in range(first, last + 1)]
+
+    def successor(self, owner: str, **changes: Any) -> Record:
+        """Return the next record, in which ``owner`` has the location."""
+        former = self.former_owners
+        if self.owner not in ("", owner):
+            former = (*former, self.owner)[-FORMER_OWNERS_MAX:]
+        return attrs.evolve(
+            self, sequence=self.sequence + 1, owner=owner, former_owners=former, **changes
+        )
+
+
+def owner_name(swarm_id: str, epoch: int) -> str:
+    """Return the name of one history of a swarm. A restore or a forced recovery begins another."""
+    return f"{swarm_id}/{epoch:x}"
+
+
+def record_name(sequence: int) -> str:
+    return f"{LOG}/{_SEQUENCE_MAX - sequence:012x}"
+
+
+def snapshot_name(sequence: int, id: bytes) -> str:
+    return f"{SNAPSHOTS}/{sequence:012x}-{id.hex()}"
+
+
+def sequence_of(name: str) -> int | None:
+    """Return the sequence number in a name, or None for a file that is not part of a backup."""
+    if match := _RECORD_NAME.fullmatch(name):
+        return _SEQUENCE_MAX - int(match[1], 16)
+    return int(match[1], 16) if (match := _PART_NAME.fullmatch(name)) else None
+
+
+# -- keys
+
+
+def backup_key(swarm: Swarm) -> bytes:
+    """Return the key of a swarm's backups."""
+    material = b"".join(sealing_key.key for sealing_key in swarm.sealing_keys[:1])
+    return hmac.digest(material, b"pyswarm backup key " + swarm.id.encode(), "sha256")
+
+
+@attrs.frozen
+class StateKey:
+    """The key of entries and snapshots."""
+
+    key: bytes = attrs.field(repr=False)
+    lock: str
+    """Identifies the unlock key that is needed; "" without autolock."""
+
+    @classmethod
+    def derive(cls, backup_key: bytes, unlock_key: bytes) -> StateKey:
+        key = hmac.digest(backup_key, b"pyswarm backup state " + unlock_key, "sha256")
+        return cls(key, hmac.digest(key, b"check", "sha256")[:8].hex() if unlock_key else "")
+
+
+def _cipher(key: bytes, salt: bytes) -> Any:
+    # Imported here, because the simulator loads cryptography only for histories that need it.
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return AESGCM(hmac.digest(key, b"pyswarm backup object " + salt, "sha256"))
+
+
+def _seal(key: bytes, context: str, data: bytes, entropy: Entropy) -> bytes:
+    salt = entropy(_SALT_BYTES)
+    return salt + bytes(_cipher(key, salt).encrypt(_NONCE, data, context.encode()))
+
+
+def _unseal(key: bytes, context: str, sealed: bytes | memoryview) -> bytes | None:
+    from cryptography.exceptions import InvalidTag
+
+    salt, ciphertext = bytes(sealed[:_SALT_BYTES]), memoryview(sealed)[_SALT_BYTES:]
+    try:
+        return bytes(_cipher(key, salt).decrypt(_NONCE, ciphertext, context.encode()))
+    except InvalidTag:
+        return None
+
+
+def _content(name: str, data: bytes | None) -> memoryview:
+    if data is None:
+        raise damaged(name, "is missing")
+    if not data.startswith(MAGIC) or len(data) == len(MAGIC):
+        raise damaged(name)
+    if (format := data[len(MAGIC)]) > FORMAT:
+        raise records.NewerFormat(
+            f"{name} in the backup is in format {format}; this version reads up to {FORMAT}",
+            hint="use the version of pyswarm that wrote it, or a later one",
+        )
+    if format != FORMAT:
+        raise damaged(name)
+    return memoryview(data)[len(MAGIC) + 1 :]
+
+
+def _unseal_records(key: StateKey, name: str, sealed: bytes | memoryview) -> list[records.Record]:
+    if (body := _unseal(key.key, name, sealed)) is None:
+        raise damaged(name)
+    return [records.Record(type, data, 0, 1, False) for type, data in msgpack.unpackb(body)]
+
+
+# -- records
+
+
+@attrs.frozen
+class OpenedRecord:
+    """A record as it was read, with the backup key that opened it."""
+
+    record: Record
+    key: bytes = attrs.field(repr=False)
+    sealed_entries: bytes = attrs.field(repr=False)
+
+    def entries(self, key: StateKey) -> list[Entry]:
+        """Return the entries that the record carries. Raises ``DamagedBackup``."""
+        name, entries = record_name(self.record.sequence), []
+        for body in _unseal_records(key, name, self.sealed_entries) if self.sealed_entries else ():
+            decoded = records.decode_log_record(body, name)
+            assert isinstance(decoded, list)
+            entries += decoded
+        return entries
+
+
+@attrs.frozen
+class Codec:
+    """Encodes and decodes records for the holder of these secrets, given as their derived keys."""
+
+    secrets: Sequence[bytes] = attrs.field(repr=False)
+    entropy: Entropy
+
+    def encode(self, record: Record, key: bytes, sealed_entries: bytes = b"") -> bytes:
+        name = record_name(record.sequence)
+        wrapped = [_seal(secret, f"{name} key", key, self.entropy) for secret in self.secrets]
+        fields = msgpack.packb(attrs.asdict(record))
+        description = _seal(key, f"{name} description", fields, self.entropy)
+        content = msgpack.packb([wrapped, description, sealed_entries])
+        return b"".join((MAGIC, bytes([FORMAT]), _checksum(wrapped), content))
+
+    def seal_entries(self, sequence: int, entries: Sequence[Entry], key: StateKey) -> bytes:
+        body = msgpack.packb(records.encode_entries(entries))
+        return _seal(key.key, record_name(sequence), body, self.entropy)
+
+    def decode(self, sequence: int, data: bytes | None, known_key: bytes = b"") -> OpenedRecord:
+        """Open a record with ``known_key``, or else with a secret. Raises ``DamagedBackup``,
+        ``NewerFormat`` and ``WrongSecret``."""
+        name = record_name(sequence)
+        content = _content(name, data)
+        try:
+            wrapped, description, sealed_entries = msgpack.unpackb(content[4:])
+            is_intact = content[:4] == _checksum(wrapped)
+        except (ValueError, TypeError):
+            raise damaged(name) from None
+        if not is_intact or not (type(description) is type(sealed_entries) is bytes):
+            raise damaged(name)
+        key = known_key
+        if (fields := _unseal(key, f"{name} description", description)) is None:
+            key = self._unwrap(name, wrapped)
+            if (fields := _unseal(key, f"{name} description", description)) is None:
+                raise damaged(name)
+        values = _known_fields(Record, msgpack.unpackb(fields, use_list=False))
+        if values["snapshot"] is not None:
+            values["snapshot"] = StoredSnapshot(**_known_fields(StoredSnapshot, values["snapshot"]))
+        return OpenedRecord(Record(**values), key, sealed_entries)
+
+    def _unwrap(self, name: str, wrapped: Sequence[bytes]) -> bytes:
+        for secret in self.secrets:
+            for sealed in wrapped:
+                if (key := _unseal(secret, f"{name} key", sealed)) is not None:
+                    return key
+        raise WrongSecret(
+            "the backup was written with another secret",
+            hint="pass that secret too, or give each application its own backup location",
+        )
+
+
+def _checksum(wrapped: Sequence[bytes]) -> bytes:
+    """Return the check value that tells damage to the wrapped keys from a wrong secret."""
+    return hmac.digest(b"", b"".join(wrapped), "sha256")[:4]
+
+
+def _known_fields(cls: type[Any], fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if name in attrs.fields_dict(cls)}
+
+
+# -- snapshots
+
+
+def encode_parts(
+    name: str, snapshot: Snapshot, key: StateKey, entropy: Entropy
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and the bytes of each part of a snapshot."""
+    bodies: list[tuple[int, bytes]] = []
+    number = size = 0
+    for body in records.snapshot_records(snapshot):
+        bodies.append(body)
+        size += len(body[1])
+        if size >= PART_BYTES or body[0] == records.RecordType.SNAPSHOT_END:
+            part = f"{name}-{number}"
+            yield (
+                part,
+                MAGIC + bytes([FORMAT]) + _seal(key.key, part, msgpack.packb(bodies), entropy),
+            )
+            bodies, number, size = [], number + 1, 0
+
+
+def decode_part(name: str, data: bytes | None, key: StateKey) -> Iterable[records.Record]:
+    """Return the records in a part of a snapshot. Raises ``DamagedBackup`` and ``NewerFormat``."""
+    return _unseal_records(key, name, _content(name, data))

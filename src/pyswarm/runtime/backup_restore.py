@@ -1,0 +1,67 @@
+"""Lets a node without state become the owner of its backup location."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from pyswarm.backups.founding import SILENCE_S, Empty, Founder, InUse, Restored
+from pyswarm.backups.layout import Codec
+from pyswarm.backups.reader import Reader
+from pyswarm.env import system_entropy
+from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.model import Swarm
+from pyswarm.runtime.object_store import BackupLocation
+from pyswarm.secretstore import UnlockKey
+
+WATCH_EVERY_S = 1.0
+
+
+def new_reader(location: BackupLocation, unlock_key: UnlockKey | None) -> Reader:
+    codec = Codec(location.secrets, system_entropy)
+    return Reader(codec, unlock_key=unlock_key.key if unlock_key is not None else b"")
+
+
+def new_founder(location: BackupLocation, unlock_key: UnlockKey | None) -> Founder:
+    return Founder(new_reader(location, unlock_key), SystemClock().monotonic)
+
+
+def in_use_error(location: BackupLocation, found: InUse) -> Unavailable:
+    """Return the reason why a node waits for the owner of its location."""
+    addrs = list(found.head.addrs)
+    return Unavailable(
+        f"waiting for the backup at {location.policy.location} to stay unchanged for "
+        f"{SILENCE_S:g} s, because its swarm did not stop cleanly and may still run"
+        + (f" at {', '.join(addrs)}" if addrs else ""),
+        hint="if that swarm runs, make it reachable, or give this one another backup location",
+        details={"peers": addrs},
+    )
+
+
+async def claim_location(
+    location: BackupLocation,
+    swarm: Swarm,
+    observe: Callable[..., None],
+    *,
+    unlock_key: UnlockKey | None = None,
+    may_restore: bool = True,
+) -> Restored | Empty:
+    """Claim the location for its own state, or else for the new ``swarm``, as a node without peers.
+    Raises ``FailedPrecondition`` if a swarm is writing there, and the errors of reading."""
+    founder, has_warned = new_founder(location, unlock_key), False
+    while isinstance(
+        found := await location.run(founder.attempt(swarm, may_restore=may_restore)), InUse
+    ):
+        if founder.silence.has_moved:
+            raise FailedPrecondition(
+                f"a running swarm is writing the backup at {location.policy.location}",
+                hint="join that swarm or stop it, or give this one another backup location",
+                details={"peers": list(found.head.addrs)},
+            )
+        if not has_warned:
+            has_warned = True
+            observe("backup.waiting", "warning", reason=in_use_error(location, found).message)
+        await trio.sleep(WATCH_EVERY_S)
+    return found

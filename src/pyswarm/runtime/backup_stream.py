@@ -1,0 +1,177 @@
+"""Runs the :class:`~pyswarm.backups.writer.Writer` of a node while it leads, and after its stop."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import trio
+
+from pyswarm.backups.layout import Codec
+from pyswarm.backups.requests import BackupUnavailable
+from pyswarm.backups.writer import POLL_S, Superseded, Writer, may_write, must_flush
+from pyswarm.env import system_entropy
+from pyswarm.errors import DeadlineExceeded, SwarmError
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.node.inputs import Supersede
+from pyswarm.node.manager import Manager
+from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.object_store import BackupLocation
+
+FLUSH_TIMEOUT_S = 20.0
+"""How long a stop waits for the backup. Kubernetes allows a process 30 s by default."""
+FLUSH_ATTEMPTS = 4
+FIRST_RECORD_S = 5.0
+"""How long the start of a leader waits for its first record. A swarm that was replaced while it was
+down then refuses even its first write."""
+LATE_AFTER_S = 5.0  # beyond the interval; a shorter failure is not reported
+REPORT_EVERY_S = 30.0
+CHECK_EVERY_S = 0.5
+
+
+@attrs.frozen
+class BackupProgress:
+    """The state of the backup, as its writer sees it."""
+
+    lag_s: float
+    problem: str
+    """What is wrong and what to do, or ""."""
+
+
+class BackupStream:
+    """The continuous backup of one running node."""
+
+    def __init__(self, node: RunningNode, location: BackupLocation) -> None:
+        self._node = node
+        self.location = location
+        self._writer: Writer | None = None
+        self._last_writer: Writer | None = None
+        self._failures = 0
+        self._is_stopping = False
+
+    @property
+    def failures(self) -> int:
+        """The number of failed attempts since the node started."""
+        return self._failures + (self._writer.failures if self._writer is not None else 0)
+
+    def progress(self) -> BackupProgress | None:
+        """Return the state of the backup, or None unless this node writes it."""
+        if (writer := self._writer) is None:
+            return None
+        lag_s, problem = writer.lag_s, ""
+        if writer.errors and (writer.failing_s > LATE_AFTER_S or writer.has_lasting_error):
+            error = next(iter(writer.errors.values()))
+            problem = "; ".join(filter(None, (error.message, error.hint)))
+        elif lag_s > self.location.policy.interval + LATE_AFTER_S:
+            problem = (
+                f"the backup at {self.location.policy.location} is {lag_s:.0f} s behind; check "
+                "the store and the connection to it"
+            )
+        return BackupProgress(lag_s, problem)
+
+    def _new_writer(self, manager: Manager) -> Writer:
+        codec = Codec(self.location.secrets, system_entropy)
+        return Writer(manager, self.location.policy, codec, self._node.clock.monotonic)
+
+    @trio.lowlevel.enable_ki_protection
+    async def run(self) -> None:
+        """Write the backup whenever the node leads, and flush it once the node has halted. This
+        is shielded from cancellation, like the node's own clean stop."""
+        node = self._node
+        with trio.CancelScope(shield=True):
+            while node.halted is None:
+                manager = node.machine.manager
+                if manager is not None and manager.leadership is not None and may_write(manager):
+                    await self._lead(manager)
+                else:
+                    await self._wait_changed()
+            await self._flush()
+
+    async def _wait_changed(self) -> None:
+        with trio.move_on_after(CHECK_EVERY_S):  # an election need not commit a change
+            await self._node.wait_changed()
+        await trio.sleep(POLL_S)
+
+    async def _lead(self, manager: Manager) -> None:
+        node, leadership = self._node, manager.leadership
+        writer = self._writer = self._last_writer = self._new_writer(manager)
+
+        def leads() -> bool:
+            return node.halted is None and manager.leadership is leadership and may_write(manager)
+
+        async def confirm() -> bool:
+            with suppress(SwarmError):
+                await node.barrier()
+                return leads()
+            return False
+
+        async def append_records() -> None:
+            try:
+                await self.location.run(writer.append_records(), confirm)
+            except Superseded as error:
+                node.driver.act(Supersede(error.message))
+
+        try:
+            with plain_errors():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(append_records)
+                    nursery.start_soon(self.location.run, writer.maintain())
+                    nursery.start_soon(self._report)
+                    while leads():
+                        writer.collect()
+                        await self._wait_changed()
+                    nursery.cancel_scope.cancel()
+        finally:
+            self._writer, self._failures = None, self.failures
+            if not self._is_stopping and node.halted is None:
+                self._last_writer = None
+
+    async def _report(self) -> None:
+        reported_at: float | None = None
+        while (progress := self.progress()) is not None:
+            now = trio.current_time()
+            if progress.problem and (reported_at is None or now >= reported_at + REPORT_EVERY_S):
+                reported_at = now
+                self._node.observe("backup.failing", "warning", {"reason": progress.problem})
+            elif not progress.problem and reported_at is not None:
+                reported_at = None
+                self._node.observe("backup.recovered", "info", {})
+            await trio.sleep(1.0)
+
+    async def wait_started(self) -> None:
+        """On the only voter or the leader, wait briefly for the outcome of the first record."""
+        with trio.move_on_after(FIRST_RECORD_S):
+            while (manager := self._node.machine.manager) is not None and not self._node.halted:
+                is_sole_voter = manager.replica.configuration.voters == (manager.replica.id,)
+                if manager.leadership is None and not is_sole_voter:
+                    return
+                if manager.leadership is not None and not may_write(manager):
+                    return
+                if (writer := self._writer) and (writer.errors or writer.has_stored_state):
+                    return
+                await trio.sleep(POLL_S)
+
+    def note_stopping(self) -> None:
+        """Remember from now on whether this node has led, since it will hand that over."""
+        self._is_stopping = True
+
+    async def _flush(self) -> None:
+        """Complete the backup after a clean stop, unless a running leader is going to."""
+        node, manager = self._node, self._node.machine.manager
+        if manager is None or node.halted is None or node.halted.reason != "stopped":
+            return
+        if not must_flush(manager, has_led=self._last_writer is not None):
+            return
+        writer = self._last_writer or self._new_writer(manager)
+        problem: SwarmError = DeadlineExceeded(f"it took more than {FLUSH_TIMEOUT_S:g} s")
+        with trio.move_on_after(FLUSH_TIMEOUT_S):
+            for attempt in range(FLUSH_ATTEMPTS):
+                await trio.sleep(attempt * CHECK_EVERY_S)
+                try:
+                    await self.location.run(writer.flush())
+                    return
+                except SwarmError as error:
+                    problem = error
+                    if not isinstance(error, BackupUnavailable):
+                        break
+        node.observe("backup.not-flushed", "error", {"reason": problem.message})

@@ -1,0 +1,207 @@
+"""``pyswarm.restore``, and the inspection of a continuous backup."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from pyswarm.backups import founding, layout
+from pyswarm.backups.founding import Restored
+from pyswarm.backups.layout import Record
+from pyswarm.backups.policy import BackupPolicy
+from pyswarm.backups.reader import Reader
+from pyswarm.backups.writer import write_copy
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import InvalidArgument, NotFound, shown
+from pyswarm.ioutil.addresses import is_ip, split
+from pyswarm.model import NodeDescription
+from pyswarm.model.strings import trimmed
+from pyswarm.runtime.backup_restore import new_reader
+from pyswarm.runtime.location import issue_credentials
+from pyswarm.runtime.node_disk import open_disk
+from pyswarm.runtime.object_store import BackupLocation, as_policy
+from pyswarm.runtime.recovery import resuming
+from pyswarm.sdk.backends.local import backup
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage.staging import new_path, staged_directory
+
+Place = BackupPolicy | str | os.PathLike[str]
+
+
+def restore(
+    source: BackupPolicy | str | os.PathLike[str],
+    target: BackupPolicy | str | os.PathLike[str],
+    *,
+    secret: str | Sequence[str] | None = None,
+    at: datetime | None = None,
+    unlock_key: str | None = None,
+    advertise_addr: str | None = None,
+) -> None:
+    """Restore a backup to a new state directory, or to a new backup location. This call blocks.
+
+    ``source`` is the location of a continuous backup, or a directory that ``cluster.backup()``
+    wrote. A continuous backup needs its ``secret``, and can be restored as it was ``at`` an earlier
+    time, which must have a time zone. With autolock, ``unlock_key`` is the key that was valid then.
+
+    A path as ``target`` becomes the state directory of the swarm's only manager, which advertises
+    ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
+    location, from which replicas without state start. The source is never changed.
+
+    Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
+    time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``FailedPrecondition`` for damage.
+    """
+    job = partial(
+        restore_any, source, target, secret, at, resuming(unlock_key).unlock_key, advertise_addr
+    )
+    if not trio.lowlevel.in_trio_run():
+        trio.run(job)
+        return
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(trio.run, job).result()
+
+
+def is_location(place: Place) -> bool:
+    """Return whether a source or target can only be the location of a continuous backup."""
+    return isinstance(place, BackupPolicy) or (isinstance(place, str) and "://" in place)
+
+
+def is_continuous(source: Place) -> bool:
+    """Return whether a source is a continuous backup, rather than a copy of a state directory."""
+    if isinstance(source, BackupPolicy) or is_location(source):
+        return True
+    return any(Path(source, folder).is_dir() for folder in (layout.LOG, layout.SNAPSHOTS))
+
+
+async def restore_any(
+    source: Place,
+    target: Place,
+    secret: str | Sequence[str] | None,
+    at: datetime | None,
+    unlock_key: UnlockKey | None,
+    advertise_addr: str | None,
+) -> str:
+    """Do the work of :func:`restore`. Return the manager's node id, or "" for a backup location."""
+    if not all(isinstance(place, BackupPolicy | str | os.PathLike) for place in (source, target)):
+        raise InvalidArgument("the source and the target must each be a URL, a path or a policy")
+    if not is_continuous(source):
+        assert not isinstance(source, BackupPolicy)
+        backup.check_source(Path(source))
+        if at is not None or isinstance(target, BackupPolicy) or is_location(target):
+            raise InvalidArgument(
+                f"{os.fspath(source)} holds a single state, which can only become a directory",
+                hint="earlier times and new backup locations need a continuous backup",
+            )
+        return await backup.restore(
+            Path(source), Path(target), unlock_key=unlock_key, advertise_addr=advertise_addr
+        )
+    location = BackupLocation(as_policy(source, secret))
+    if not isinstance(target, BackupPolicy) and not is_location(target):
+        state_dir = new_path(target, "state_dir")
+        return await _write_directory(
+            await _download(location, at, unlock_key), state_dir, trimmed(advertise_addr)
+        )
+    if advertise_addr is not None:
+        raise InvalidArgument("advertise_addr applies only to a state directory")
+    copy = BackupLocation(as_policy(target, location.policy.secret))
+    await copy.run(write_copy(await _download(location, at, unlock_key), new_reader(copy, None)))
+    return ""
+
+
+async def _head(location: BackupLocation, reader: Reader) -> Record:
+    head = await location.run(reader.head())
+    if head is None:
+        await location.run(reader.check_empty())
+    if head is None or head.snapshot is None:
+        raise NotFound(f"there is no backup at {location.policy.location}")
+    return head
+
+
+async def _download(
+    location: BackupLocation, at: datetime | None, unlock_key: UnlockKey | None
+) -> Restored:
+    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
+        raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
+    reader = new_reader(location, unlock_key)
+    if at is None:
+        record = head = await _head(location, reader)
+    else:
+        intact = await location.run(reader.newest_intact())
+        head = intact or await _head(location, reader)
+        # A datetime is rounded to microseconds.
+        time = at.timestamp() + 1e-6
+        found = await location.run(reader.last_where(head, lambda record: record.time <= time))
+        if found is None or found.snapshot is None:
+            raise NotFound(
+                f"the backup has no state as early as {at.isoformat()}",
+                hint="`pyswarm backups` shows the times that can be restored",
+            )
+        record = found
+    return await location.run(founding.restored(reader, record, head))
+
+
+async def _write_directory(restored: Restored, state_dir: Path, wanted_addr: str | None) -> str:
+    swarm, source = restored.store.swarm, restored.state.record
+    writer = restored.store.node(source.node_id)
+    addr = writer.addr if writer is not None else source.addrs[0]
+    has_certificate = is_ip(split(addr).host) if writer is None else _has_tls(writer.description)
+    if wanted_addr and wanted_addr != addr:
+        addr = backup.restored_address(wanted_addr, has_certificate=has_certificate)
+    record, log = restored.as_sole_manager(addr, Rng(int.from_bytes(system_entropy(16))))
+    with staged_directory(state_dir, "the state directory") as staged:
+        unlock_key = UnlockKey(swarm.unlock_key) if swarm.unlock_key else None
+        disk, _ = open_disk(staged, unlock_key=unlock_key)
+        try:
+            if has_certificate:
+                disk.certificates.put(await issue_credentials(swarm, record.identity, None))
+            await disk.install(record, log)
+        finally:
+            await disk.aclose()
+    return record.identity.node_id
+
+
+def _has_tls(description: NodeDescription | None) -> bool:
+    return description is not None and description.tls is not None
+
+
+@attrs.frozen
+class BackupSummary:
+    """What ``pyswarm backups`` shows."""
+
+    swarm_id: str
+    earliest: datetime
+    latest: datetime
+    version: int
+    is_closed: bool
+    is_locked: bool
+    records: int
+    unchecked: int | None
+    """The records that a verification skipped for lack of an earlier unlock key."""
+
+
+async def summarize(
+    source: Place, secret: str | Sequence[str] | None, unlock_key: UnlockKey | None, *, verify: bool
+) -> BackupSummary:
+    """Describe a continuous backup. With ``verify``, rebuild every state in it first."""
+    location = BackupLocation(as_policy(source, secret))
+    reader = new_reader(location, unlock_key)
+    head = await _head(location, reader)
+    assert head.snapshot is not None
+    stateless = await location.run(reader.last_where(head, lambda record: not record.snapshot))
+    first = await location.run(reader.read(stateless.sequence + 1 if stateless else head.oldest))
+    return BackupSummary(
+        swarm_id=head.swarm_id,
+        earliest=datetime.fromtimestamp(first.record.time, UTC),
+        latest=datetime.fromtimestamp(head.time, UTC),
+        version=head.index,
+        is_closed=head.is_closed,
+        is_locked=bool(head.snapshot.lock),
+        records=head.sequence - head.oldest + 1,
+        unchecked=await location.run(reader.verify(head)) if verify else None,
+    )

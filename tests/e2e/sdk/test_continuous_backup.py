@@ -1,0 +1,295 @@
+"""``backup=`` with a directory: replicas and single nodes that lose their disks."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+import trio
+
+import pyswarm
+from e2e.sdk.test_forming import SECRET, replicas
+from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups import founding, writer
+from pyswarm.runtime import backup_restore, backup_stream
+from pyswarm.sdk.backends.local.restoring import summarize
+from swarms import WAIT_S, executor, free_ports, until
+
+OTHER_SECRET = pyswarm.new_secret()
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    """Shorten the heartbeat, and the silence after which a location counts as abandoned."""
+    monkeypatch.setattr(writer, "HEARTBEAT_S", 0.05)
+    monkeypatch.setattr(founding, "SILENCE_S", 0.3)
+    monkeypatch.setattr(backup_restore, "WATCH_EVERY_S", 0.05)
+
+
+def policy(root: Path, **fields) -> BackupPolicy:
+    return BackupPolicy(root / "backup", **{"secret": SECRET, "interval": 0.02, **fields})
+
+
+def node(root: Path, name: str, backup=None, **options):
+    backup = backup or policy(root)
+    return Cluster.open_or_init(root / name, backup=backup, executor=executor(), **options)
+
+
+async def names(cluster: Cluster) -> list[str]:
+    await cluster.wait_ready(timeout=WAIT_S)
+    return sorted(config.name for config in await cluster.configs.list())
+
+
+async def backed_up(cluster: Cluster) -> None:
+    stream = cluster._backend.node.backup
+    await until(lambda: (progress := stream.progress()) is not None and not progress.lag_s)
+
+
+async def with_configs(root: Path, *created: str) -> None:
+    async with node(root, "first") as cluster:
+        for name in created:
+            await cluster.configs.create(name, b"x")
+            await backed_up(cluster)
+
+
+async def refusal(block) -> pyswarm.SwarmError:
+    with pytest.raises(pyswarm.SwarmError) as caught:
+        async with block:
+            pass
+    return caught.value
+
+
+async def test_a_clean_stop_loses_nothing_and_tokens_keep_growing(tmp_path):
+    slow = policy(tmp_path, interval="1h")
+    async with node(tmp_path, "first", slow) as cluster:
+        swarm_id, node_id = (await cluster.swarm()).id, cluster.node_id
+        await cluster.secrets.create("password", b"in the clear")
+        async with cluster.lock("job") as lease:
+            token = lease.token
+        await cluster.configs.create("last-write", b"x")
+    stored = b"".join(path.read_bytes() for path in (tmp_path / "backup").glob("*/*"))
+    assert b"last-write" not in stored and swarm_id.encode() not in stored
+    async with node(tmp_path, "second", slow) as cluster:
+        assert await names(cluster) == ["last-write"]
+        assert ((await cluster.swarm()).id, cluster.node_id) == (swarm_id, node_id)
+        async with cluster.lock("job") as lease:
+            assert lease.token > token + 3000e6
+        assert await cluster.check() == []
+    async with node(tmp_path, "second", slow) as cluster:
+        assert await names(cluster) == ["last-write"]
+
+
+async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(tmp_path, caplog):
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def form(**options):
+        options |= {"peers": [addr], "listen_addr": addr, "executor": executor()}
+        return Cluster.form(None, secret=SECRET, backup=tmp_path / "backup", **options)
+
+    error = await refusal(form(bootstrap_expect=0, timeout=1.0))
+    assert isinstance(error, pyswarm.Unavailable) and not (tmp_path / "backup").exists()
+    with caplog.at_level(logging.WARNING):
+        for number, options in enumerate([{}, {"bootstrap_expect": 0}, {}]):
+            async with form(**options) as cluster:
+                await cluster.configs.create(f"run-{number}", b"x")
+                assert len(await names(cluster)) == number + 1
+                assert [one.id for one in await cluster.nodes.list()] == [cluster.node_id]
+    assert caplog.text.count("founds an empty swarm") == 1
+
+
+@pytest.mark.long
+async def test_three_replicas_scale_to_zero_and_back(tmp_path):
+    backup = policy(tmp_path, interval="1h", secret=None)
+    async with replicas(tmp_path, 3) as group:
+        for run, order in enumerate([[(0, 1, 2)], [(0,), (1,), (2,)], [(2,), (1, 0)], []]):
+            await group.start(0, 1, 2, backup=backup)
+            assert len(await names(group.running[1])) == run
+            await group.running[2].configs.create(f"run-{run}", b"x")
+            assert len(await group.running[0].nodes.list()) == 3
+            if not order:
+                return
+            for numbers in order:
+                await group.stop(*numbers)
+            assert (await summarize(backup, SECRET, None, verify=True)).is_closed
+            for number in range(3):
+                shutil.rmtree(tmp_path / str(number))
+
+
+@pytest.mark.long
+async def test_of_groups_that_cannot_see_each_other_one_founds_and_the_others_join(tmp_path):
+    async with replicas(tmp_path, 3) as group, trio.open_nursery() as nursery:
+        for number, addr in enumerate(group.addrs):
+            options = {"peers": [addr], "bootstrap_expect": 1, "backup": tmp_path / "backup"}
+            nursery.start_soon(lambda n=number, o=options: group.start(n, **o))
+        await until(lambda: len(group.running) == 3)
+        assert len({(await one.swarm()).id for one in group.running.values()}) == 1
+
+
+async def test_a_swarm_that_was_replaced_keeps_its_state_and_refuses_writes(tmp_path, quick):
+    async with node(tmp_path, "old") as cluster:
+        await cluster.configs.create("before", b"x")
+        await backed_up(cluster)
+        await cluster.crash()
+    async with node(tmp_path, "new") as cluster:
+        await cluster.configs.create("after", b"x")
+    for backup in ({"backup": policy(tmp_path)}, {}):
+        async with Cluster.open(tmp_path / "old", executor=executor(), **backup) as cluster:
+            assert await names(cluster) == ["before"]
+            with pytest.raises(pyswarm.FailedPrecondition, match="accepts no writes"):
+                await cluster.configs.create("lost", b"x")
+    options = {"backup": policy(tmp_path), "executor": executor(), "force_new_cluster": True}
+    async with Cluster.open(tmp_path / "old", **options) as cluster:
+        await cluster.wait_ready(timeout=WAIT_S)
+        await cluster.configs.create("chosen", b"x")
+    async with node(tmp_path, "third") as cluster:
+        assert await names(cluster) == ["before", "chosen"]
+
+
+async def test_an_old_copy_of_the_disk_does_not_overwrite_the_backup(tmp_path):
+    await with_configs(tmp_path, "a")
+    shutil.copytree(tmp_path / "first", tmp_path / "copy")
+    await with_configs(tmp_path, *"bcdefghi")
+    async with node(tmp_path, "copy") as cluster:
+        with pytest.raises(pyswarm.FailedPrecondition, match="accepts no writes"):
+            await cluster.configs.create("lost", b"x")
+    async with node(tmp_path, "new") as cluster:
+        assert await names(cluster) == list("abcdefghi")
+
+
+async def test_a_running_swarm_keeps_its_location(tmp_path, quick, monkeypatch):
+    monkeypatch.setattr(founding, "SILENCE_S", WAIT_S)
+    async with node(tmp_path, "first") as cluster:
+        await cluster.configs.create("mine", b"x")
+        assert "a running swarm" in (await refusal(node(tmp_path, "second"))).message
+    error = await refusal(Cluster.init(backup=policy(tmp_path), executor=executor()))
+    assert isinstance(error, pyswarm.AlreadyExists)
+    async with Cluster.init(state_dir=tmp_path / "other", executor=executor()):
+        pass
+    async with node(tmp_path, "other") as cluster:
+        assert "another swarm" in cluster._backend.node.backup.progress().problem
+    async with node(tmp_path, "third") as cluster:
+        assert await names(cluster) == ["mine"]
+
+
+@pytest.mark.parametrize("fault", ["flip", "truncate", "remove", "swap"])
+async def test_damage_is_an_error_and_never_an_older_or_empty_state(tmp_path, fault):
+    await with_configs(tmp_path, "a", "b")
+    location = tmp_path / "backup"
+    paths = sorted(location.glob("*/*"))
+    for path in paths:
+        if fault == "remove" and path == paths[0]:
+            continue  # nothing can show that a newer record once existed
+        data, other = path.read_bytes(), paths[paths.index(path) - 1].read_bytes()
+        middle = len(data) // 2
+        flipped = data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
+        path.unlink()
+        if fault != "remove":
+            path.write_bytes({"flip": flipped, "truncate": data[:middle], "swap": other}[fault])
+        with pytest.raises((pyswarm.FailedPrecondition, pyswarm.WrongSecret)):
+            await summarize(location, SECRET, None, verify=True)
+        if path in (paths[0], paths[-1]):
+            await refusal(node(tmp_path, "second"))
+        path.write_bytes(data)
+    shutil.rmtree(location / "log")
+    assert "log/ is missing" in (await refusal(node(tmp_path, "second"))).message
+
+
+async def test_the_key_survives_a_rotation_and_any_time_can_be_restored(tmp_path):
+    async with node(tmp_path, "first") as cluster:
+        await cluster.configs.create("early", b"x")
+        await backed_up(cluster)
+        at = datetime.fromtimestamp(cluster.now(), UTC)
+        await cluster.configs.create("late", b"x")
+    rotated = policy(tmp_path, secret=OTHER_SECRET)
+    assert isinstance(await refusal(node(tmp_path, "second", rotated)), pyswarm.WrongSecret)
+    async with node(tmp_path, "second", policy(tmp_path, secret=[OTHER_SECRET, SECRET])):
+        pass
+    pyswarm.restore(rotated, tmp_path / "then", at=at)
+    async with Cluster.open(tmp_path / "then", executor=executor()) as cluster:
+        assert await names(cluster) == ["early"]
+    pyswarm.restore(rotated, f"file://{tmp_path}/copy", at=at)
+    async with node(tmp_path, "third", BackupPolicy(tmp_path / "copy", secret=OTHER_SECRET)) as one:
+        assert await names(one) == ["early"]
+    with pytest.raises(pyswarm.AlreadyExists):
+        pyswarm.restore(rotated, f"file://{tmp_path}/copy")
+    with pytest.raises(pyswarm.NotFound, match="as early as"):
+        pyswarm.restore(rotated, tmp_path / "never", at=datetime(2001, 1, 1, tzinfo=UTC))
+    with pytest.raises(pyswarm.InvalidArgument, match="time zone"):
+        pyswarm.restore(rotated, tmp_path / "never", at=at.replace(tzinfo=None))
+
+
+async def test_with_autolock_a_restore_needs_the_current_unlock_key(tmp_path):
+    async with node(tmp_path, "first", autolock=True) as cluster:
+        old_key = await cluster.unlock_key()
+        await cluster.configs.create("a", b"x")
+        key = await cluster.rotate_unlock_key()
+        await cluster.configs.create("b", b"x")
+    for wrong in (None, old_key):
+        assert isinstance(await refusal(node(tmp_path, "second", unlock_key=wrong)), pyswarm.Locked)
+    async with node(tmp_path, "second", unlock_key=key) as cluster:
+        assert await names(cluster) == ["a", "b"]
+    assert isinstance(await refusal(node(tmp_path, "second")), pyswarm.Locked)
+
+
+async def test_a_failing_store_delays_no_write_and_is_caught_up_later(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "BUFFER_BYTES_MAX", 2000)
+    monkeypatch.setattr(writer, "RETRY_MAX_S", 0.1)
+    monkeypatch.setattr(backup_stream, "LATE_AFTER_S", 0.0)
+    location = tmp_path / "backup"
+    async with node(tmp_path, "first") as cluster:
+        await cluster.update(snapshot_interval=10, log_entries_for_slow_followers=1)
+        await backed_up(cluster)
+        location.rename(tmp_path / "away")
+        location.write_text("not a directory")
+        for number in range(40):
+            await cluster.configs.create(f"c{number}", b"x")
+        stream = cluster._backend.node.backup
+        await until(lambda: "cannot be reached" in stream.progress().problem)
+        assert stream._writer._buffer_bytes <= 2000
+        location.unlink()
+        (tmp_path / "away").rename(location)
+        await backed_up(cluster)
+    async with node(tmp_path, "second") as cluster:
+        assert len(await names(cluster)) == 40
+
+
+@pytest.mark.long
+async def test_old_data_is_removed_and_the_rest_can_be_restored(tmp_path, quick):
+    short = policy(tmp_path, keep=0.5)
+    async with node(tmp_path, "first", short) as cluster:
+        first = set((tmp_path / "backup").glob("*/*"))
+        await cluster.configs.create("kept", b"x")
+        await until(lambda: not any(path.exists() for path in first))
+    summary = await summarize(short, None, None, verify=True)
+    assert (summary.latest - summary.earliest).total_seconds() >= 0.45
+    pyswarm.restore(short, tmp_path / "earliest", at=summary.earliest)
+    async with node(tmp_path, "second", short) as cluster:
+        assert await names(cluster) == ["kept"]
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: BackupPolicy(""),
+        lambda: BackupPolicy("ftp://host/path"),
+        lambda: BackupPolicy("s3://key:hunter2@bucket/app"),
+        lambda: BackupPolicy("s3://bucket", interval=0),
+        lambda: BackupPolicy("s3://bucket", keep="a week"),
+        lambda: BackupPolicy("/mnt/app", options={"endpoint": "x"}),
+        lambda: Cluster.init(backup="/mnt/app"),
+        lambda: Cluster.init(backup=BackupPolicy("/mnt/app", secret="hunter2")),
+        lambda: Cluster.init(backup=5),
+    ],
+)
+def test_an_invalid_policy_is_refused_at_once(make):
+    with pytest.raises(pyswarm.InvalidArgument) as caught:
+        make()
+    assert "hunter2" not in str(caught.value)
+
+
+def test_durations_may_be_given_in_days():
+    assert BackupPolicy("s3://bucket", keep="7d") == BackupPolicy("s3://bucket")
+    assert BackupPolicy("s3://bucket", keep="1d12h").keep == 36 * 3600
