@@ -116,14 +116,19 @@ def _socket_of(state_dir: str) -> Path:
 
 def _secret_for(address: str) -> list[str] | None:
     """Return the secrets for a ``pyswarm://`` address, one per line; None for any other address."""
-    from pyswarm.document.reader import decode
-
     ctx = click.get_current_context(silent=True)
     path: str | None = None if ctx is None else ctx.meta.get(SECRET_FILE)
     if not is_swarm_url(address):
         if path is not None:
             raise click.UsageError("--secret-file is only for a pyswarm:// address")
         return None
+    return read_secrets(path, "a pyswarm:// address", "the secret of Cluster.form")
+
+
+def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
+    """Return the lines of the ``--secret-file`` at ``path``, or else of ``$PYSWARM_SECRET``."""
+    from pyswarm.document.reader import decode
+
     if path is None:
         text = os.environ.get("PYSWARM_SECRET", "")
     else:
@@ -135,8 +140,8 @@ def _secret_for(address: str) -> list[str] | None:
     if secrets := [line for line in text.splitlines() if line.strip()]:
         return secrets
     raise InvalidArgument(
-        "a pyswarm:// address needs a secret" + ("" if path is None else f", but {path} is empty"),
-        hint="put the secret of Cluster.form in $PYSWARM_SECRET, or in a file for --secret-file",
+        f"{needed_by} needs a secret" + ("" if path is None else f", but {path} is empty"),
+        hint=f"put {which} in $PYSWARM_SECRET, or in a file for --secret-file",
     )
 
 

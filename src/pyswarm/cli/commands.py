@@ -11,13 +11,13 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
+from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion
 from pyswarm.cli.containers import container, execute, inspect, volume
 from pyswarm.cli.events import events, objects
@@ -85,7 +85,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     commands=[
         *(swarm, node, service, secret, config, stack, run, events, objects, lock),
         *(network, volume, execute, inspect, container),
-        *(status, ls, ps, logs, *QUERIES, simulate, completion),
+        *(status, ls, ps, logs, *QUERIES, simulate, completion, backups, restore),
     ],
     epilog="Every command has --help. For shell completion of commands and names, see "
     "`pyswarm completion --help`.",
@@ -206,6 +206,12 @@ def demo() -> None:
     metavar="MODULE",
     help="A Python module that defines admission, filters, strategy or ipam.",
 )
+@click.option(
+    "--backup",
+    metavar="LOCATION",
+    help="While this node leads, back the swarm up continuously to this URL or directory.",
+)
+@SECRET_FILE
 @click.option("--log-json", is_flag=True, help="Log each event as one line of JSON.")
 @click.option("-D", "--debug", is_flag=True, help="Log debugging details.")
 def daemon(**options: Any) -> None:
@@ -302,34 +308,3 @@ def _back_up(source: Path, target: Path, stale: bool) -> Backup:
         else:
             return cluster.backup(target, stale=stale)
     return copy_stopped(source, target, time.time())
-
-
-@pyswarm.command()
-@click.argument("source", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.argument("state_dir", type=click.Path(path_type=Path))
-@click.option("--unlock-key", help="The swarm's unlock key; `-` asks for it.", metavar="KEY")
-@click.option(
-    "--advertise-addr", help="The address at which other nodes reach this one (default: unchanged)."
-)
-def restore(
-    source: Path, state_dir: Path, unlock_key: str | None, advertise_addr: str | None
-) -> None:
-    """Restore the backup SOURCE into the new STATE_DIR.
-
-    The result is a swarm with a single manager. Every file is checked first. All objects, tokens
-    and secrets are kept; workers find the manager at the address they know. The swarm's other
-    managers must not be started again.
-    """
-    import trio
-
-    from pyswarm.sdk.backends.local.backup import restore as restore_backup
-    from pyswarm.secretstore import UnlockKey
-
-    if unlock_key == "-":
-        unlock_key = click.prompt("Please enter unlock key", hide_input=True, err=True)
-    key = UnlockKey.parse(unlock_key) if unlock_key else None
-    node_id = trio.run(
-        partial(restore_backup, source, state_dir, unlock_key=key, advertise_addr=advertise_addr)
-    )
-    print_line(f"{state_dir}: manager {node_id} of a new cluster; start it with Cluster.open")
-    print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(str(state_dir))}`")

@@ -14,6 +14,8 @@ import click
 import trio
 
 from pyswarm.agent import Executor
+from pyswarm.backups.policy import BackupPolicy
+from pyswarm.cli.backups import backup_secrets
 from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
@@ -26,6 +28,7 @@ from pyswarm.ioutil.tls_server import TlsFiles
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.bootstrap import with_checked_plugins
+from pyswarm.runtime.object_store import BackupLocation, as_policy
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
@@ -95,6 +98,15 @@ def load_plugins(name: str) -> dict[str, object]:
     return plugins
 
 
+def backup_policy(location: str | None, secret_file: str | None) -> BackupPolicy | None:
+    """Return the checked policy for ``--backup``, if it was given."""
+    if location is None:
+        if secret_file is not None:
+            raise click.UsageError("a daemon takes --secret-file only together with --backup")
+        return None
+    return BackupLocation(as_policy(location, backup_secrets(secret_file))).policy
+
+
 def tls_files(options: Mapping[str, Any]) -> TlsFiles | None:
     """Return the files that the TLS options name, if any. Raises ``click.UsageError``."""
     missing = [f"--{name}" for name in TLS_OPTIONS if not options[name]]
@@ -162,6 +174,7 @@ def run(options: dict[str, Any]) -> None:
         labels=pairs(options["label"], "--label"),
         tune_gc=True,
         plugins=load_plugins(options["plugins"]) if options["plugins"] else {},
+        backup=backup_policy(options["backup"], options["secret_file"]),
     )
     cert, key = options["web_cert"], options["web_key"]
     if (cert is None) != (key is None):

@@ -27,6 +27,7 @@ import trio
 from pyswarm import sdk
 from pyswarm.agent import Executor
 from pyswarm.agent.abilities import RestoresTasks
+from pyswarm.backups.policy import BackupPolicy
 from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
 from pyswarm.daemon.paths import LOCK
 from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
@@ -103,6 +104,7 @@ class HostConfig:
     raft: RaftConfig | None = None
     plugins: Mapping[str, object] = attrs.field(factory=dict)
     """The node options ``admission``, ``filters``, ``strategy`` and ``ipam``."""
+    backup: BackupPolicy | None = None
 
 
 class Host:
@@ -496,6 +498,7 @@ class Host:
                 "tune_gc": config.tune_gc,
                 "observer": config.observer,
                 "raft": config.raft,
+                "backup": config.backup,
                 **config.plugins,
             }
         )

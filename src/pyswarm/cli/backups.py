@@ -1,0 +1,128 @@
+"""``pyswarm backups`` and ``pyswarm restore``."""
+
+from __future__ import annotations
+
+import shlex
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from pyswarm.cli.address import read_secrets
+from pyswarm.cli.output import JSON, print_line, print_result
+
+if TYPE_CHECKING:
+    from pyswarm.secretstore import UnlockKey
+
+SECRET_FILE = click.option(
+    "--secret-file",
+    metavar="FILE",
+    help="The file with the backup's secret (default: the value of $PYSWARM_SECRET).",
+)
+UNLOCK_KEY = click.option(
+    "--unlock-key", help="The swarm's unlock key; `-` asks for it.", metavar="KEY"
+)
+
+
+def backup_secrets(path: str | None) -> list[str]:
+    """Return the secrets of a continuous backup."""
+    return read_secrets(path, "a continuous backup", "the backup's secret")
+
+
+def _unlock_key(text: str | None) -> UnlockKey | None:
+    from pyswarm.secretstore import UnlockKey
+
+    if text == "-":
+        text = click.prompt("Please enter unlock key", hide_input=True, err=True)
+    return UnlockKey.parse(text) if text else None
+
+
+def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datetime | None:
+    try:
+        return None if text is None else datetime.fromisoformat(text.strip()).astimezone()
+    except (ValueError, OverflowError):
+        raise click.BadParameter(f"{text!r}: expected a time like 2027-01-05T09:30:00Z") from None
+
+
+@click.command()
+@click.argument("location")
+@click.option("--verify", is_flag=True, help="Read all of it, and rebuild every state.")
+@SECRET_FILE
+@UNLOCK_KEY
+@JSON
+def backups(
+    location: str, verify: bool, secret_file: str | None, unlock_key: str | None, as_json: bool
+) -> None:
+    """Show the times that can be restored from a continuous backup.
+
+    LOCATION is a URL such as s3://company/app, or a directory. The endpoint and the credentials
+    come from the provider's usual environment variables.
+    """
+    import attrs
+    import trio
+
+    from pyswarm.sdk.backends.local.restoring import summarize
+
+    secrets, key = backup_secrets(secret_file), _unlock_key(unlock_key)
+    found = trio.run(partial(summarize, location, secrets, key, verify=verify))
+    earliest, latest = found.earliest.isoformat(), found.latest.isoformat()
+    state = "stopped cleanly" if found.is_closed else "running, or not stopped cleanly"
+    lines = [
+        f"Swarm:     {found.swarm_id} ({state})",
+        f"Earliest:  {earliest}",
+        f"Latest:    {latest} (version {found.version})",
+    ]
+    if found.is_locked:
+        lines.append("Autolock:  a restore needs the unlock key")
+    if found.unchecked is not None:
+        lines.append(f"Verified:  {found.records - found.unchecked} of {found.records} records")
+    if found.unchecked:
+        lines.append(f"The other {found.unchecked} records need an earlier unlock key.")
+    print_result({**attrs.asdict(found), "earliest": earliest, "latest": latest}, *lines)
+
+
+@click.command()
+@click.argument("source")
+@click.argument("target")
+@click.option(
+    "--at",
+    metavar="TIME",
+    callback=_time,
+    help="Restore the state of this time, such as 2027-01-05T09:30:00Z (default zone: local).",
+)
+@SECRET_FILE
+@UNLOCK_KEY
+@click.option(
+    "--advertise-addr", help="The address at which other nodes reach this one (default: unchanged)."
+)
+def restore(
+    source: str,
+    target: str,
+    at: datetime | None,
+    secret_file: str | None,
+    unlock_key: str | None,
+    advertise_addr: str | None,
+) -> None:
+    """Restore the backup SOURCE into a new state directory or backup URL.
+
+    SOURCE is a directory from `pyswarm backup`, or the location of a continuous backup. A directory
+    as TARGET becomes a swarm with a single manager. All objects, tokens and secrets are kept;
+    workers find the manager at the address they know. The swarm's other managers must not be
+    started again. From a URL as TARGET, replicas without state restore themselves.
+    """
+    import trio
+
+    from pyswarm.sdk.backends.local.restoring import is_continuous, is_location, restore_any
+
+    if not is_location(source):
+        ctx = click.get_current_context()
+        click.Path(exists=True, file_okay=False).convert(source, ctx.command.params[0], ctx)
+    secrets = backup_secrets(secret_file) if is_continuous(source) else None
+    key = _unlock_key(unlock_key)
+    node_id = trio.run(restore_any, source, target, secrets, at, key, advertise_addr)
+    if is_location(target):
+        print_line(f"{target}: a new backup; start replicas without state, with this as backup=")
+        return
+    print_line(f"{target}: manager {node_id} of a new cluster; start it with Cluster.open")
+    print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(target)}`")
