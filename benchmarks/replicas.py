@@ -41,7 +41,10 @@ async def replica(state_dir: str, addr: str, peers: list[str], secret: str) -> N
             command, argument = json.loads(line)
             if command == "stop":
                 break
-            answer(await (role(cluster) if command == "role" else write(cluster, argument)))
+            if command == "voters":
+                answer({"own": cluster.node_id, "all": await voters(cluster)})
+            else:
+                answer(await (role(cluster) if command == "role" else write(cluster, argument)))
         began = time.perf_counter()
     answer(time.perf_counter() - began)
 
@@ -50,6 +53,10 @@ async def role(cluster: Cluster) -> str:
     manager = (await cluster.nodes.get(cluster.node_id)).manager
     assert manager is not None
     return "leader" if cluster.is_leader else "voter" if manager.is_voter else "spare"
+
+
+async def voters(cluster: Cluster) -> list[str]:
+    return [manager.node_id for manager in (await cluster.status()).managers if manager.is_voter]
 
 
 async def write(cluster: Cluster, count: int) -> float:

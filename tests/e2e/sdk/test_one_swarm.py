@@ -105,7 +105,8 @@ async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Pat
         assert await colour(group.running[0]) == "new"
 
 
-@pytest.mark.parametrize("state", ["directory", pytest.param("storage", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("state", ["directory", "storage"])
 async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, state: str) -> None:
     """Only the main swarm lists the stray replica, which learns of it by being asked."""
     main_addr, stray_addr = addrs = [f"127.0.0.1:{port}" for port in free_ports(2)]
