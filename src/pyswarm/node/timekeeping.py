@@ -33,6 +33,9 @@ CORRECT_AFTER_S = 10.0
 """How long the majority must differ from cluster time before it is corrected. That is less than the
 wait before a node reports a problem, so the hosts whose clocks are right report none."""
 
+PLAUSIBLE_FROM = 1_672_531_200.0
+"""The start of 2023. A wall clock that shows an earlier date has probably been reset."""
+
 UNRECORDED_SKIP_MAX_S = 30.0
 """The margin in the lifetime of a request's record covers a skip of this length."""
 
@@ -74,7 +77,9 @@ class Timekeeper:
             self._resume(max(step, 0.0), now)
             step = min(step, 0.0)
         # One host alone may have lost its date, and a step back would overwrite the stored times.
-        is_implausible = is_sole_voter and self._clock.at(now) + step < self._store.swarm.created_at
+        # But the swarm may also have been founded while that host's clock was ahead.
+        earliest = min(self._store.swarm.created_at, PLAUSIBLE_FROM)
+        is_implausible = is_sole_voter and self._clock.at(now) + step < earliest
         if abs(step) <= TOLERANCE_S or is_implausible:
             self._differs_since = inf
             return
