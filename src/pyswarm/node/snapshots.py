@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pyswarm.node.config import RecoveredLog
 from pyswarm.node.effects import SaveSnapshot
 from pyswarm.node.outbox import Outbox
-from pyswarm.raft import Replica, SlicePacker, Snapshot, unpack_slices
+from pyswarm.raft import EntryKind, Replica, SlicePacker, Snapshot, unpack_slices
 from pyswarm.store import SnapshotReader, Store
 
 STEP_BYTES = 32 * 1024
@@ -163,3 +164,13 @@ class Snapshots:
 def restore(chunks: Iterable[bytes]) -> Store:
     """Decode a whole snapshot at once; return its store."""
     return Store.restore(unpack_slices(chunks))
+
+
+def replay_log(log: RecoveredLog) -> Store:
+    """Return the store that a manager's disk describes. The last entries may not be committed."""
+    store = restore(log.snapshot.chunks) if log.snapshot else Store()
+    snapshot_index = log.snapshot.index if log.snapshot else 0
+    for entry in log.entries:
+        if entry.kind is EntryKind.NORMAL and entry.index > snapshot_index:
+            store.apply(entry.index, entry.data)
+    return store

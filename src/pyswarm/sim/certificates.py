@@ -27,6 +27,10 @@ from pyswarm.node.certificate_policy import (
     rejection_reason,
     role_for,
 )
+from pyswarm.sim.credentials import (
+    HostCredentials as HostCredentials,
+    SimulatedCertificate as SimulatedCertificate,
+)
 from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
@@ -39,39 +43,11 @@ EXTERNAL_MAX_S = 1.0  # the longest time that an external authority takes to sig
 EXTERNAL_FAILURE_RATE = 0.2  # the fraction of requests that an external authority fails
 
 
-@attrs.frozen
-class SimulatedCertificate:
-    """A simulated certificate. It chains to both ``roots``, which were the swarm's current and next
-    root when it was signed. Dates are seconds since the epoch."""
-
-    roots: tuple[bytes, bytes]
-    issuer: TLSInfo
-    role: Role
-    not_before: float
-    not_after: float
-    as_of: tuple[float, int]
-
-
 SigningParameters = tuple[RootCAState, float, tuple[float, int]]
 """The root that a manager signs with, the lifetime in seconds, and the store's ``as_of``."""
 
 Answer = Callable[[SimulatedCertificate | None], None]
 """Called with the requested certificate, or with None if there is none."""
-
-
-@attrs.define
-class HostCredentials:
-    """A host's certificate and trusted roots, and the state of its renewer."""
-
-    certificate: SimulatedCertificate
-    trust: Trust
-    renewal: Renewal
-    life: int = 0
-    """The host's ``life`` (its count of starts and crashes) at its last check."""
-    is_asking: bool = False
-    request_number: int = 0
-    """The number of the open request; answers to earlier requests are ignored."""
-    renewals: int = 0
 
 
 def first_root(name: str) -> RootCAState:
@@ -125,7 +101,6 @@ class Certificates:
         self._world = world
         self._known: SigningParameters = root, NODE_EXPIRY_S, (0.0, 0)
         self._rng = world.rng.child("certificates")
-        self._holders: dict[str, HostCredentials] = {}
         self._polled: list[SimulatedHost] = []
         world.believes = self.believes
         world.identified = self.identified
@@ -134,11 +109,11 @@ class Certificates:
 
     def holder(self, host: SimulatedHost) -> HostCredentials | None:
         """Return this host's certificate and renewer; None before it is a member."""
-        return self._holders.get(host.name)
+        return host.disk.credentials
 
     def is_expired(self, host: SimulatedHost) -> bool:
         """Return whether the host's certificate has expired."""
-        holder = self._holders.get(host.name)
+        holder = host.disk.credentials
         return holder is not None and holder.certificate.not_after < self._now(host)
 
     # -- called by the world
@@ -148,13 +123,12 @@ class Certificates:
         for pair in [pair for pair in self.untrusted_peers if host.name in pair]:
             del self.untrusted_peers[pair]  # that was an earlier node on this host
         if host.is_stray:  # nodes refuse the messages of another swarm, whatever its root
-            self._holders.pop(host.name, None)
             return
         certificate = self._issue(host, role, self._current_signing())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
-        self._holders[host.name] = HostCredentials(certificate, trust, renewal, host.life + 1)
+        host.disk.credentials = HostCredentials(certificate, trust, renewal, host.life + 1)
         if host not in self._polled:
             self._polled.append(host)
             self._poll(host)
@@ -170,27 +144,27 @@ class Certificates:
     def believes(self, host: SimulatedHost, sender: SimulatedHost) -> bool:
         """Return whether ``sender``'s certificate is valid, and chains to a root that ``host``
         trusts."""
-        mine, theirs = self._holders.get(host.name), self._holders.get(sender.name)
+        mine, theirs = host.disk.credentials, sender.disk.credentials
         if mine is None or theirs is None:
             return True  # one of them is just joining
         certificate, trusted = theirs.certificate, (mine.trust.root, mine.trust.coming)
         is_known = any(root and root in trusted for root in certificate.roots)
         is_valid = certificate.not_before <= self._now(host) <= certificate.not_after
-        if is_valid and not is_known:
+        if is_valid and not (is_known or mine.is_copy or theirs.is_copy):
             self.untrusted_peers[host.name, sender.name] = self._world.now
         self.refused += not (is_known and is_valid)
         return is_known and is_valid
 
     def identified(self, host: SimulatedHost) -> Identity | None:
         """Return a host's identity as its peers see it: with the role in its certificate."""
-        holder = self._holders.get(host.name)
+        holder = host.disk.credentials
         if holder is None or host.identity is None or host.identity.role is holder.certificate.role:
             return host.identity
         return attrs.evolve(host.identity, role=holder.certificate.role)
 
     def certified(self, host: SimulatedHost) -> TLSInfo | None:
         """Return the TLS information that the host reports about its certificate."""
-        holder = self._holders.get(host.name)
+        holder = host.disk.credentials
         if holder is None or host.identity is None:
             return TLSInfo()
         return attrs.evolve(holder.certificate.issuer, trust_root=holder.trust.root)
@@ -204,7 +178,7 @@ class Certificates:
         if host.name not in self._world.hosts:
             return
         self._world.at(POLL_S * self._world.pace, lambda: self._poll(host))
-        machine, holder = host.machine, self._holders.get(host.name)
+        machine, holder = host.machine, host.disk.credentials
         if machine is None or holder is None:
             return
         if holder.life != host.life:

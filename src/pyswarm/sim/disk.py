@@ -6,12 +6,15 @@ wait, and are written once there is room, before the log (:mod:`~pyswarm.sim.log
 
 from __future__ import annotations
 
+import attrs
+
 from pyswarm.agent import SavedTask
 from pyswarm.env import Rng
 from pyswarm.model import Task, TaskStatus
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Ready
+from pyswarm.sim.credentials import HostCredentials
 from pyswarm.sim.logdisk import DiskFaults as DiskFaults, LogDisk, WriteOutcome as WriteOutcome
 
 
@@ -20,6 +23,8 @@ class SimulatedDisk(LogDisk):
 
     def __init__(self, faults: DiskFaults, rng: Rng) -> None:
         super().__init__(faults, rng)
+        self.credentials: HostCredentials | None = None
+        """The node's certificate, if the history simulates certificates."""
         self._unsaved: dict[str, bytes | None] = {}
         self._unsaved_tasks: dict[str, SavedTask | None] = {}
         self._blobs: dict[str, bytes] = {}
@@ -74,12 +79,19 @@ class SimulatedDisk(LogDisk):
         """Replace the contents with those of a copy. No node may be running on this disk."""
         self.stored = copy.stored.copy()
         self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
+        self.credentials = copy.credentials and attrs.evolve(copy.credentials, is_copy=True)
 
     def wipe(self) -> None:
         """Delete everything that the node has stored."""
         self.drop_log()
         self._blobs.clear()
         self._tasks.clear()
+        self.credentials = None
+
+    @property
+    def refusal(self) -> str:
+        """The stored reason why the log must not be used again, or ""."""
+        return self.hard_state.starts.refusal
 
     @property
     def record(self) -> NodeRecord | None:

@@ -100,6 +100,14 @@ class LogDisk:
         self._dropped.clear()
         self._last_done = 0.0
 
+    def close(self) -> None:
+        """Finish the writes in progress, as a node does when it halts. Nobody waits for their
+        outcomes any more."""
+        while self.pending:
+            self.done(self.pending[0])
+        self._refused = None
+        self._dropped.clear()
+
     def _store(self, ready: Ready, entries_max: int | None = None) -> None:
         self.stored.write(ready.snapshot, ready.hard_state, ready.entries[:entries_max])
 

@@ -1,7 +1,8 @@
 """The replicas of ``Cluster.form`` behind one DNS name, each under a supervisor.
 
 This module does for a simulated host what ``Cluster.form`` does around a real node, with the same
-decisions (:mod:`pyswarm.node.formation`). The name's answers may be out of date. The supervisor
+decisions (:mod:`pyswarm.node.formation` and :mod:`pyswarm.node.peer_watch`).
+ The name's answers may be out of date. The supervisor
 starts a process again whenever it exits, unless it was asked to stop.
 """
 
@@ -26,11 +27,20 @@ from pyswarm.node.formation import (
     PeerState,
     Survey,
     check_member,
+    is_outdated,
     lacks_leader,
     member_state,
     peers_found,
+    states_of,
+    stored_state,
 )
-from pyswarm.node.machine import INIT_UNFINISHED
+from pyswarm.node.inputs import RefuseDisk
+from pyswarm.node.machine import INIT_UNFINISHED, NodeMachine
+from pyswarm.node.manager import STRAY
+from pyswarm.node.peer_watch import WATCH_EVERY_S, PeerWatch, foreign_problem, has_missed_rotation
+from pyswarm.node.snapshots import replay_log
+from pyswarm.raft import latest_configuration
+from pyswarm.raft.starts import OUTDATED
 from pyswarm.sim.steps import Steps, pause, run_steps
 from pyswarm.sim.world import SimulatedHost, World
 
@@ -38,6 +48,16 @@ SURVEY_EVERY_S = 0.5
 SUPERVISOR_S = 0.2  # how long the supervisor takes to start a process that has exited
 JOIN_S = 2.0  # how long a replica waits for the answer to its join request
 UNREACHABLE = NoAnswer("unreachable", "simulated")
+
+
+@attrs.define
+class _Watch:
+    """What a replica has learned about its peers since its node started."""
+
+    life: int
+    due_at: float
+    peers: PeerWatch = attrs.field(factory=PeerWatch)
+    problem: str = ""
 
 
 class ReplicaSet:
@@ -56,6 +76,9 @@ class ReplicaSet:
         self._dns: list[tuple[float, list[str]]] = [(0.0, [])]
         self._misled_until: dict[str, float] = {}  # by host name
         self._forming: dict[str, Formation] = {}  # by host name
+        self._watches: dict[str, _Watch] = {}  # by host name
+        self._successors: dict[str, list[str]] = {}
+        """By host name, the addresses of the peers to whose swarm the host's own has yielded."""
         self._hosts_added = self._addresses = 0
         world.checks_node_ids = True
         world.identified = _as_manager
@@ -102,19 +125,48 @@ class ReplicaSet:
         """For ``seconds``, answer a replica's DNS queries with only its own address."""
         self._misled_until[host.name] = self._world.now + seconds
 
+    def problem(self, host: SimulatedHost) -> str:
+        """Return what the health check of a running replica says about a second swarm, or ""."""
+        return self._watch_of(host).problem if host.is_up else ""
+
     # -- one replica
 
     def restart(self, host: SimulatedHost) -> None:
         """Start a replica that has state and is down, unless ``Cluster.form`` refuses to. In that
         case the supervisor tries again."""
-        if host.is_up or host.disk.record is None:
+        if host.is_up or host.disk.record is None or host.disk.refusal:
             return
         try:
-            check_member(_own_state(host), self._survey(host, self._resolve(host)))
+            refusal = self._examine(host, host.disk.record.member_id)
         except ForeignPeer:
+            refusal = None
+        if refusal is None or (refusal and host.disk.is_full):
             self._world.at(SUPERVISOR_S, partial(self.restart, host))
+        elif refusal:
+            state = host.disk.hard_state
+            starts = attrs.evolve(state.starts, refusal=refusal)
+            host.disk.stored.write(None, attrs.evolve(state, starts=starts), ())
         else:
             self._world.start(host)
+
+    def _examine(self, host: SimulatedHost, member_id: int) -> str:
+        """Return the reason why a survey rules out a replica's disk, or "". Raises
+        ``ForeignPeer``."""
+        own, survey = _own_state(host), self._survey(host, self._resolve(host))
+        peers = states_of(survey)
+        if member_id:
+            log = host.disk.log(member_id)
+            has_rival = any(peer.swarm_id not in ("", own.swarm_id) for peer in peers.values())
+            if has_rival and (store := replay_log(log)).has_swarm:
+                own = stored_state(own, store, latest_configuration(log.snapshot, log.entries))
+            successors = [
+                at for at, peer in peers.items() if peer.has_leader and peer.outranks(own)
+            ]
+            self._successors[host.name] = successors
+            if successors or is_outdated(own, log, survey):
+                return STRAY if successors else OUTDATED
+        check_member(own, survey)
+        return ""
 
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
         if halt.error is not None and halt.error.message == INIT_UNFINISHED:
@@ -130,19 +182,25 @@ class ReplicaSet:
 
     def _run(self, host: SimulatedHost) -> Steps:
         while self._exists(host):
-            if host.disk.record is None and not host.is_up:
-                yield from self._form(host)
-            elif host.machine is not None and lacks_leader(host.machine):
-                survey = self._survey(host, self._resolve(host))
+            if host.machine is None:
+                if host.disk.record is None or host.disk.refusal:
+                    yield from self._form(host)
+            elif self._world.now >= self._watch_of(host).due_at:
+                self._watch_peers(host, host.machine)
+            elif lacks_leader(host.machine):
+                survey = self._ask(host, host.machine, self._resolve(host))
                 self._world.send_input(host, peers_found(_own_state(host), survey))
-            elif host.machine is not None and host.machine.manager is None:
+            elif host.machine.manager is None:
                 self._request_promotion(host)
             yield
 
     def _form(self, host: SimulatedHost) -> Steps:
         world = self._world
-        own = PeerState(f"{host.name} at {world.now}", host.addr)
+        record, refusal = host.disk.record, host.disk.refusal
+        swarm_id = "" if record is None or refusal == STRAY else record.identity.swarm_id
+        own = PeerState(f"{host.name} at {world.now}", host.addr, swarm_id=swarm_id)
         formation = self._forming[host.name] = Formation(own, self.policy.bootstrap_expect)
+        formation.list_peers(self._successors.pop(host.name, ()), world.now)
         decision = None
         while not isinstance(decision, FoundSwarm | Join):
             yield
@@ -154,6 +212,9 @@ class ReplicaSet:
             except ForeignPeer:  # the process exits, and the supervisor starts it again
                 return
         del self._forming[host.name]
+        if refusal:
+            world.noted("disks set aside", f"{host.name}: {refusal}")
+            world.wipe(host)
         if isinstance(decision, Join):
             via = world.host_at(decision.managers[0])
             assert via is not None
@@ -167,6 +228,35 @@ class ReplicaSet:
         else:
             self.founding(host)
             world.found(host, self.root, is_forming=self.policy.bootstrap_expect > 1)
+
+    def _watch_of(self, host: SimulatedHost) -> _Watch:
+        watch = self._watches.get(host.name)
+        if watch is None or watch.life != host.life:
+            watch = self._watches[host.name] = _Watch(host.life, self._world.now + WATCH_EVERY_S)
+        return watch
+
+    def _watch_peers(self, host: SimulatedHost, machine: NodeMachine) -> None:
+        """Report a second swarm, or refuse the disk if this replica has to join again."""
+        watch, now, credentials = self._watch_of(host), self._world.now, host.disk.credentials
+        watch.due_at = now + WATCH_EVERY_S
+        survey = self._ask(host, machine, watch.peers.addresses(machine, self._resolve(host)))
+        own = member_state(_own_state(host), machine)
+        watch.problem = foreign_problem(own, watch.peers.foreign_peers(own, now))
+        if credentials is not None and has_missed_rotation(machine, credentials.trust, survey):
+            self._world.send_input(host, RefuseDisk(OUTDATED))
+        elif (successor := watch.peers.successor(own, now)) is not None:
+            self._successors[host.name] = [successor.addr]
+            self._world.send_input(host, RefuseDisk(STRAY))
+
+    def _ask(self, host: SimulatedHost, machine: NodeMachine, addrs: Iterable[str]) -> Survey:
+        """Survey the peers of a running replica. Both sides note each other's state."""
+        own, now = member_state(_own_state(host), machine), self._world.now
+        survey = self._survey(host, addrs)
+        for addr, state in states_of(survey).items():
+            self._watch_of(host).peers.note(own, state, now)
+            if (peer := self._world.host_at(addr)) is not None and peer.is_up:
+                self._watch_of(peer).peers.note(state, own, now)
+        return survey
 
     def _request_promotion(self, host: SimulatedHost) -> None:
         """Have the leader promote a replica that is a worker, as after a forced recovery."""

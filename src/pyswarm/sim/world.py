@@ -107,6 +107,8 @@ class SimulatedHost:
     wake_at: float | None = None
     is_stray: bool = False
     """Whether the node here belongs to a second swarm, which was founded by mistake."""
+    is_damaged: bool = False
+    """Whether a fault has altered the state of the manager here."""
     recordings: list[Recording] = attrs.field(factory=list)
     """One recording for each run of the node, if the world records."""
 
@@ -410,7 +412,8 @@ class World:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
         self.crash(host)
         host.disk.wipe()
-        host.identity, host.is_stray = None, False
+        host.identity = None
+        host.is_stray = host.is_damaged = False
 
     def stop(self, host: SimulatedHost) -> None:
         """Ask the node to stop cleanly."""
@@ -462,10 +465,12 @@ class World:
         )
 
     def is_outsider(self, host: SimulatedHost) -> bool:
-        """Return whether a host's node has a log that is not the swarm's: it belongs to a stray
-        swarm, or is a manager that a forced recovery has left behind."""
-        if host.is_stray or not self._former_epochs:
-            return host.is_stray
+        """Return whether a host's node has a state that is not the swarm's: it belongs to a stray
+        swarm, is damaged, or is a manager that a forced recovery has left behind."""
+        if host.is_stray or host.is_damaged:
+            return True
+        if not self._former_epochs:
+            return False
         manager = host.machine.manager if host.machine is not None else None
         return manager is not None and manager.replica.epoch in self._former_epochs
 
@@ -562,8 +567,7 @@ class World:
                 host.disk.drop_log()
             case Halted():
                 host.machine = host.executor = None
-                if host.disk.pending:
-                    host.disk.crash()  # nobody waits for these writes any more
+                host.disk.close()
                 host.life += 1
                 host.wake_at = None
                 self.halted(host, effect)

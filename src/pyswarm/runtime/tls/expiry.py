@@ -18,10 +18,8 @@ from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import is_signature_of, public_key_of, sign_bytes
 from pyswarm.errors import NotFound, PermissionDenied, SwarmError, Unauthenticated, Unavailable
 from pyswarm.model import Identity, NodeState, Role
-from pyswarm.node import RecoveredLog
 from pyswarm.node.certificate_policy import role_for
-from pyswarm.node.snapshots import restore
-from pyswarm.raft import EntryKind
+from pyswarm.node.snapshots import replay_log as replay_log
 from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import REMOVED
 from pyswarm.runtime.tls.exchange import CertificateResponse, ExpiredCertificateRequest
@@ -46,24 +44,14 @@ class NotAMember(Exception):
 # -- a manager's own certificate
 
 
-def replay_log(log: RecoveredLog) -> Store:
-    """Return the store that a manager's disk describes.
-
-    The last entries may not be committed. That does no harm here, because even a root that never
-    takes effect is cross-signed by the root that peers trust.
-    """
-    store = restore(log.snapshot.chunks) if log.snapshot else Store()
-    snapshot_index = log.snapshot.index if log.snapshot else 0
-    for entry in log.entries:
-        if entry.kind is EntryKind.NORMAL and entry.index > snapshot_index:
-            store.apply(entry.index, entry.data)
-    return store
-
-
 async def renew_from_store(
     current: Credentials, store: Store, now: float, external: SigningFunction | None
 ) -> Credentials:
-    """Return new credentials from a manager's own store. Raises a ``SwarmError``."""
+    """Return new credentials from a manager's own store. Raises a ``SwarmError``.
+
+    The store may come from :func:`replay_log`, with entries that are not committed. That does no
+    harm, because even a root that never takes effect is cross-signed by the root that peers trust.
+    """
     node_id = current.identity.node_id
     node = store.node(node_id) if store.has_swarm else None
     if node is None or role_for(node) is not Role.MANAGER:

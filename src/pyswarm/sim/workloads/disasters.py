@@ -1,7 +1,8 @@
 """The platform of the combined histories, whose steps include disasters.
 
 Beside the steps of :mod:`.replicas`, the platform restores an old copy of a disk, lets a disk stay
-full, answers a new replica with a stale DNS record, and loses a majority for good.
+full, answers a new replica with a stale DNS record, damages a replica's state, and loses a majority
+for good.
 
 Every disaster is *fair*, which means that pyswarm promises to survive it. One disaster happens at a
 time, and the next step waits until the swarm is healthy. An old disk is restored only if all other
@@ -15,23 +16,28 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
+from pyswarm.model import Extension, ExtensionSpec
 from pyswarm.model.requests import CreateObject
 from pyswarm.node import Halted, SendTo
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.peer_watch import WATCH_EVERY_S
+from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
-from pyswarm.raft import DiskLost
 from pyswarm.raft.message import StartReply, VoteReply, VoteRequest
-from pyswarm.sim.certificates import first_root
+from pyswarm.sim.certificates import first_root, newest_store
 from pyswarm.sim.replica_set import is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
 from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload
 from pyswarm.sim.world import SimulatedHost, World
+from pyswarm.store import Store
 
 SPARES = (0, 1, 1, 2)  # the possible numbers of spares at the first start
 ANNOUNCED_WITHIN_S = 3.0  # how long the platform waits for all peers to learn of a start
 STALE_ANSWER_S = 2.0  # for how long DNS lists only the replica that asks
-SILENCE_MAX_S = 20.0  # how long two swarms that can reach each other may serve without a report
+SILENCE_MAX_S = 15.0  # how long two swarms that can reach each other may serve without a report
+DAMAGE_FOUND_S = 45.0  # long enough for the next comparison, and for joining again
 FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
 
 
@@ -40,7 +46,7 @@ class DisasterWorkload(ReplicaWorkload):
 
     def __init__(self, world: World, rng: Rng) -> None:
         super().__init__(world, rng)
-        self._old_node = ""  # the id of the node that runs on an old copy of its disk
+        self._suspect = ""  # the id of the node with an old disk or a damaged state
         self._is_refused = False  # whether that node has halted because of its disk
         self._reminded: dict[tuple[str, str], None] = {}
         """The pairs of a host and a node, if the host has stored a start of that node."""
@@ -56,6 +62,22 @@ class DisasterWorkload(ReplicaWorkload):
         self._replicas_max = managers + min(workers, max(SPARES))
         run_steps(self._world, self._operate(), POLL_S)
 
+    def stop(self) -> None:
+        """Also set all wall clocks right."""
+        super().stop()
+        self.faults = attrs.evolve(self.faults, clock_skew_max_s=0.0, wrong_year=0.0)
+        for host in self._world.hosts.values():
+            host.clock_skew_s = 0.0
+
+    def unsettled(self, store: Store) -> list[str]:
+        """Also report if the swarm's time has not returned to the true time."""
+        reasons, leader = super().unsettled(store), self._world.leader()
+        if leader is not None and leader.machine is not None and leader.machine.manager is not None:
+            time = leader.machine.manager.clock.at(self._world.local(leader))
+            if abs(ahead := time - self._world.wall(leader)) > TOLERANCE_S + 1.0:
+                reasons.append(f"the swarm's time is off by {ahead:.0f} s")
+        return reasons
+
     def _first_start(self) -> Steps:
         yield from super()._first_start()
         yield from until(self._is_healthy)
@@ -65,13 +87,18 @@ class DisasterWorkload(ReplicaWorkload):
 
     def _possible_steps(self) -> list[Callable[[Rng], Steps]]:
         steps, voters = super()._possible_steps(), len(self._voters())
+        hosts = self._world.hosts.values()
         if voters >= 2:
             steps += [self._forced_recovery, self._forced_recovery]
         if voters >= 3:
             steps += [self._old_disk] * 3
-        if 3 <= voters < len(self._world.hosts):
+        if (
+            voters >= 3 and self._is_calm
+        ):  # a restart might cure the damage, or an election spread it
+            steps.append(self._damaged_state)
+        if 3 <= voters < len(hosts):
             steps += [self._full_disk, self._full_disk]
-        if self._replicas.policy.bootstrap_expect == 1 and self._has_data():
+        if self._replicas.policy.bootstrap_expect == 1 and all(map(_has_data, hosts)):
             steps += [self._stray_swarm] * 3
         return steps
 
@@ -100,23 +127,30 @@ class DisasterWorkload(ReplicaWorkload):
             world.crash(stopped)
         world.noted("old disks", host.name)
         host.disk.restore(copy)
-        self._old_node, self._is_refused = host.node_id, False
+        self._suspect, self._is_refused = host.node_id, False
         self.restart(host)
         yield from pause(self._world, rng.choice((0.0, 0.0, 2.0)))
         self.restart(lagging)
         yield from pause(self._world, rng.uniform(2.0, 5.0) if away else 0.0)
         for stopped in away:
             self.restart(stopped)
-        yield from until(lambda: host.node_id != self._old_node or is_ready(host))
+        yield from until(lambda: host.node_id != self._suspect or is_ready(host))
 
     def _all_remember(self, peers: Sequence[str], host: SimulatedHost) -> bool:
         return all((peer, host.node_id) in self._reminded for peer in peers)
 
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
-        if host.node_id == self._old_node and isinstance(halt.error, DiskLost):
+        if host.node_id == self._suspect and halt.error is not None:
             self._is_refused = True
-        else:
+        elif not host.is_stray and not self._has_missed_rotation(host):
             super()._on_halt(host, halt)
+
+    def _has_missed_rotation(self, host: SimulatedHost) -> bool:
+        """Return whether the swarm has removed a replica, and has since replaced its root."""
+        store, credentials = newest_store(self._world), host.disk.credentials
+        if store is None or credentials is None or store.node(host.node_id) is not None:
+            return False
+        return store.swarm.root_ca.cert not in credentials.certificate.roots
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is not SendTo:
@@ -125,7 +159,7 @@ class DisasterWorkload(ReplicaWorkload):
             message = effect.message.message
             if type(message) is StartReply and message.latest:
                 self._reminded[host.name, effect.node_id] = None
-            elif self._is_refused and host.node_id == self._old_node and _is_vote(message):
+            elif self._is_refused and host.node_id == self._suspect and _is_vote(message):
                 self._violate("refusals last", f"{host.name} votes with a disk that was refused")
 
     # -- full disks
@@ -153,20 +187,41 @@ class DisasterWorkload(ReplicaWorkload):
         )
         if not host.is_stray:
             return
+        stray_id, errors = host.node_id, list[SwarmError | None]()
         if rng.chance(0.5):
-            world.request(host, CreateObject("Stray", "stray", b"{}"), lambda value, error: None)
+            yield from pause(world, rng.choice((0.0, WATCH_EVERY_S)))
+            if host.node_id == stray_id:
+                body = CreateObject("Stray", "stray", b"{}")
+                world.request(host, body, lambda value, error: errors.append(error))
         silent_s = 0.0
-        while host.is_stray:
+        while host.node_id == stray_id:
             yield
-            is_undisturbed = not world.network.is_cut and all(h.is_up for h in world.hosts.values())
+            hosts = world.hosts.values()
+            is_undisturbed = not world.network.is_cut and all(map(_is_working, hosts))
             silent_s = silent_s + POLL_S if is_undisturbed else 0.0
-            if silent_s > SILENCE_MAX_S:
+            if None in errors and host.disk.refusal:
+                self._violate("data never yields", f"{host.name} gives up an acknowledged write")
+            elif silent_s > SILENCE_MAX_S:
                 self._violate("two swarms", f"{host.name} serves a second swarm in silence")
-                world.wipe(host)
+            elif not (_has_data(host) and all(map(self._replicas.problem, hosts))):
+                continue
+            self._replicas.delete(host)
 
-    def _has_data(self) -> bool:
-        machines = [host.machine for host in self._world.managers()]
-        return all(machine is not None and machine.store.count("resource") for machine in machines)
+    # -- damaged states
+
+    def _damaged_state(self, rng: Rng) -> Steps:
+        """Alter a follower's copy of the state, as bad memory would. It must notice, and join
+        again."""
+        world = self._world
+        host = rng.choice([host for host in self._shuffled(rng) if host is not world.leader()])
+        assert host.machine is not None
+        world.noted("damaged states", host.name)
+        host.machine.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
+        host.is_damaged, self._suspect = True, host.node_id
+        yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged)
+        if host.is_damaged:
+            self._violate("different states are noticed", f"{host.name} keeps serving")
+            world.wipe(host)
 
     # -- forced recoveries
 
@@ -207,3 +262,12 @@ def _is_manager(host: SimulatedHost) -> bool:
 def _has_disk_error(host: SimulatedHost) -> bool:
     manager = host.machine.manager if host.machine is not None else None
     return manager is not None and bool(manager.disk_error)
+
+
+def _is_working(host: SimulatedHost) -> bool:
+    return host.is_up and not host.disk.is_full
+
+
+def _has_data(host: SimulatedHost) -> bool:
+    manager = host.machine.manager if host.machine is not None else None
+    return manager is not None and manager.store.count("resource") > 0

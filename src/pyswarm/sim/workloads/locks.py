@@ -36,7 +36,7 @@ CALLERS_MAX = 6
 DRIFT_MAX = 0.05  # by how much a caller's clock may be slower than a manager's
 CLOCK_SET_MAX_S = 60.0
 
-EXPIRY_SLACK_S = 4.0
+EXPIRY_SLACK_S = 2.0
 """How long a lock may outlast its ``ttl``, counting only the time in which the swarm commits."""
 COMMIT_GAP_MAX_S = 0.5  # a longer pause between two commits may be an outage
 
@@ -90,7 +90,8 @@ class LocksWorkload(Workload):
         self._seen = 0
         self._tokens: dict[str, int] = {}  # the last token that a caller got, by lock name
         self._committed_at = self._served_s = 0.0
-        self._expiries: dict[str, float] = {}  # by lock id, in terms of `_served_s`
+        self._leases: dict[str, tuple[float, float]] = {}
+        """By lock id, the value of ``_served_s`` at the last renewal, and the ``ttl``."""
         world.observers.append(self._observe)
 
     def unsettled(self, store: Store) -> list[str]:
@@ -102,7 +103,7 @@ class LocksWorkload(Workload):
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Also end all callers, whose leases may be lost. Tokens must continue to grow."""
         super().rewind(version, commits)
-        self._seen, self._history, self._expiries = version, LockHistory(), {}
+        self._seen, self._history, self._leases = version, LockHistory(), {}
         for commit in commits:
             list(self._history.check(commit))
         for caller in self._callers:
@@ -122,16 +123,19 @@ class LocksWorkload(Workload):
                         self._enter_if_granted(caller, change.new)
 
     def _check_expiries(self, now: float, commit: Commit) -> None:
-        """Check that locks which nobody renews are freed in time."""
+        """Check that locks which nobody renews are freed in time. A leader that does not know how
+        long the swarm was down gives each of them one more ``ttl``."""
         self._served_s += min(now - self._committed_at, COMMIT_GAP_MAX_S)
         self._committed_at = now
         for kind, old, new, _ in commit.changes:
             if kind == "lock" and new is None:
-                self._expiries.pop(old.id, None)
+                self._leases.pop(old.id, None)
             elif kind == "lock" and new.name in self.names:
-                self._expiries[new.id] = self._served_s + new.ttl + EXPIRY_SLACK_S
-        for id, expiry in self._expiries.items():
-            if expiry < self._served_s:
+                self._leases[new.id] = self._served_s, new.ttl
+            elif kind == "swarm" and old is not None and new.resumed_at != old.resumed_at:
+                self._leases = {id: (self._served_s, ttl) for id, (_, ttl) in self._leases.items()}
+        for id, (renewed_at, ttl) in self._leases.items():
+            if self._served_s > renewed_at + ttl + EXPIRY_SLACK_S:
                 self._violate("leases expire", f"{id} keeps its lock long after its last renewal")
 
     def _enter_if_granted(self, caller: LockCaller, lock: Lock) -> None:

@@ -8,12 +8,12 @@ restore.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from pyswarm.env import Rng
 from pyswarm.invariants.state import Violation
-from pyswarm.model import Resource
+from pyswarm.model import Resource, ResourceSpec
 from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateObject
 from pyswarm.node.manager import Manager
 from pyswarm.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
@@ -128,7 +128,7 @@ class ObjectWorkload(Workload):
                     self.changes += 1
                     yield from self._receive(action, account, has_gap)
         self._read_version = store.version
-        if self._seen != {account.id: account for account in objects_of(store, KIND)}:
+        if _states(self._seen.values()) != _states(objects_of(store, KIND)):
             yield f"the watcher has missed a change up to version {store.version}"
 
     def _receive(self, action: str, account: Resource, has_gap: bool) -> Iterator[str]:
@@ -144,6 +144,11 @@ class ObjectWorkload(Workload):
             self._removed[account.id] = None
         else:
             self._seen[account.id] = account
+
+
+def _states(accounts: Iterable[Resource]) -> dict[str, tuple[int, ResourceSpec]]:
+    """Return the accounts without their times, which a step of the clock alters silently."""
+    return {account.id: (account.version, account.spec) for account in accounts}
 
 
 def _balance(account: Resource) -> int:
