@@ -17,9 +17,10 @@ from contextlib import suppress
 from typing import Any, Literal
 
 from pyswarm.errors import Compacted
-from pyswarm.model import Resource, TaskState
+from pyswarm.model import Resource, TaskState, replace
 from pyswarm.node.objects import objects_of
 from pyswarm.store import Change, Commit, Store, Watch
+from pyswarm.store.clock_steps import time_fields
 from pyswarm.store.indexes import OWNABLE_KINDS
 
 Action = Literal["create", "update", "remove"]
@@ -178,7 +179,19 @@ class ObjectMirror:
             return [("remove", self.objects.pop(id)) for id in gone]
         if action == "remove":
             return [("remove", content)] if self.objects.pop(content.id, None) else []
-        if action != "put" or (known := self.objects.get(content.id)) == content:
+        if action != "put":
             return []
-        self.objects[content.id] = content
+        known, self.objects[content.id] = self.objects.get(content.id), content
+        if known is not None and _is_same(known, content):
+            return []
         return [("create" if known is None else "update", content)]
+
+
+def _is_same(known: Resource, content: Resource) -> bool:
+    """Return whether an object is unchanged, apart from times that a step of the clock has moved.
+    The version alone does not tell, because a restore from a backup reuses versions."""
+    if known.version != content.version:
+        return False
+    return known == replace(
+        content, **{name: getattr(known, name) for name in time_fields(Resource)}
+    )
