@@ -1,4 +1,4 @@
-"""The continuous backup of ``backup=``, without I/O.
+"""Internal: the continuous backup of ``backup=``, without I/O.
 
 :mod:`.layout` defines what is stored, :mod:`.writer` copies a leader's state there, :mod:`.reader`
 reads it back, and :mod:`.founding` decides who may start a swarm from it. Their procedures are

@@ -19,7 +19,7 @@ import attrs
 
 from pyswarm.backoff import backoff
 from pyswarm.backups import layout
-from pyswarm.backups.founding import HEARTBEAT_S, Restored, Silence, create_exclusively
+from pyswarm.backups.founding import HEARTBEAT_S, SILENCE_S, Restored, Silence, create_exclusively
 from pyswarm.backups.layout import Codec, Record, StateKey, StoredSnapshot
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
@@ -57,6 +57,10 @@ POLL_S = 0.02
 
 class Superseded(FailedPrecondition):
     """The backup has moved on without this swarm, which must not accept further writes."""
+
+
+class AwaitsSilence(Unavailable):
+    """The location has another owner, which may be gone."""
 
 
 class _Deposed(Unavailable):
@@ -259,7 +263,10 @@ class Writer:
             if not self._silence.is_abandoned(head, asked_at, self._now()):
                 if is_same_swarm and self._silence.has_moved:
                     raise Superseded("another copy of this swarm is writing the backup")
-                raise Unavailable("waiting to see whether the backup's last writer still runs")
+                raise AwaitsSilence(
+                    "the backup is paused until it is certain that its last writer has stopped",
+                    hint=f"that takes {SILENCE_S:g} s",
+                )
 
     def _append(self, *, is_closed: bool) -> Procedure[bool]:
         """Write the next record. Return False if another writer was first."""
@@ -426,7 +433,8 @@ class Writer:
             except SwarmError as error:
                 if not self.errors:
                     self._failing_since = self._now()
-                self.errors[name] = error.with_traceback(None)
+                if type(self.errors.get(name)) is not type(error):  # a report needs a stable text
+                    self.errors[name] = error.with_traceback(None)
                 self.failures += 1
             else:
                 self.errors.pop(name, None)

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-import attrs
 import trio
 
 from pyswarm.backups.layout import Codec
 from pyswarm.backups.requests import BackupUnavailable
-from pyswarm.backups.writer import POLL_S, Superseded, Writer, may_write, must_flush
+from pyswarm.backups.writer import POLL_S, AwaitsSilence, Superseded, Writer, may_write, must_flush
 from pyswarm.env import system_entropy
 from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.node.inputs import Supersede
 from pyswarm.node.manager import Manager
+from pyswarm.runtime.backup_progress import BackupProgress
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.object_store import BackupLocation
 
-FLUSH_TIMEOUT_S = 20.0
-"""How long a stop waits for the backup. Kubernetes allows a process 30 s by default."""
+FLUSH_TIMEOUT_S = 24.0
+"""How long a stop waits for the backup: longer than a recovered swarm waits to take it over, and
+shorter than the 30 s that Kubernetes allows a process by default."""
 FLUSH_ATTEMPTS = 4
 FIRST_RECORD_S = 5.0
 """How long the start of a leader waits for its first record. A swarm that was replaced while it was
@@ -27,15 +28,6 @@ down then refuses even its first write."""
 LATE_AFTER_S = 5.0  # beyond the interval; a shorter failure is not reported
 REPORT_EVERY_S = 30.0
 CHECK_EVERY_S = 0.5
-
-
-@attrs.frozen
-class BackupProgress:
-    """The state of the backup, as its writer sees it."""
-
-    lag_s: float
-    problem: str
-    """What is wrong and what to do, or ""."""
 
 
 class BackupStream:
@@ -64,8 +56,8 @@ class BackupStream:
             problem = "; ".join(filter(None, (error.message, error.hint)))
         elif lag_s > self.location.policy.interval + LATE_AFTER_S:
             problem = (
-                f"the backup at {self.location.policy.location} is {lag_s:.0f} s behind; check "
-                "the store and the connection to it"
+                f"the backup at {self.location.policy.location} is falling behind; check the "
+                "speed of the store and of the connection to it"
             )
         return BackupProgress(lag_s, problem)
 
@@ -164,14 +156,17 @@ class BackupStream:
             return
         writer = self._last_writer or self._new_writer(manager)
         problem: SwarmError = DeadlineExceeded(f"it took more than {FLUSH_TIMEOUT_S:g} s")
+        failures = 0
         with trio.move_on_after(FLUSH_TIMEOUT_S):
-            for attempt in range(FLUSH_ATTEMPTS):
-                await trio.sleep(attempt * CHECK_EVERY_S)
+            while failures < FLUSH_ATTEMPTS:
                 try:
                     await self.location.run(writer.flush())
                     return
+                except (AwaitsSilence, BackupUnavailable) as error:
+                    problem = error
+                    failures += isinstance(error, BackupUnavailable)
                 except SwarmError as error:
                     problem = error
-                    if not isinstance(error, BackupUnavailable):
-                        break
+                    break
+                await trio.sleep(CHECK_EVERY_S)
         node.observe("backup.not-flushed", "error", {"reason": problem.message})

@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 import trio
@@ -79,6 +79,7 @@ from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.node.turn import APPLIED_KEY
 from pyswarm.raft import RaftConfig, Snapshot
+from pyswarm.runtime.backup_progress import RunningBackup
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
@@ -91,9 +92,6 @@ from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
 from pyswarm.store import Commit, Store
 from pyswarm.store.records import keeps_records
-
-if TYPE_CHECKING:
-    from pyswarm.runtime.backup_stream import BackupStream
 
 REQUEST_TIMEOUT_S = 20.0
 """The default timeout of a request: the same as Docker's."""
@@ -150,7 +148,7 @@ class RunningNode:
         self.lag_s: float = 0.0
         self.peer_problem: str = ""
         """The description of a second swarm behind this replica's name, or ""."""
-        self.backup: BackupStream | None = None
+        self.backup: RunningBackup | None = None
         """The continuous backup, if the node was started with ``backup``."""
         self.passes_executor_on: bool = False
         """Whether the executor stays open for another node if this node's disk is refused."""

@@ -101,7 +101,7 @@ class CloudStore:
         except ImportError:
             raise FailedPrecondition(
                 f"a backup at {policy.location} needs the package obstore",
-                hint="pip install 'pyswarm-orchestrator[backup]'",
+                hint="install the extra `backup`, or: pip install obstore",
             ) from None
         self._exists = obstore.exceptions.AlreadyExistsError
         # The procedures retry by themselves, and report the failure meanwhile.

@@ -44,8 +44,13 @@ async def names(cluster: Cluster) -> list[str]:
 
 
 async def backed_up(cluster: Cluster) -> None:
-    stream = cluster._backend.node.backup
-    await until(lambda: (progress := stream.progress()) is not None and not progress.lag_s)
+    with trio.fail_after(WAIT_S):
+        while (await cluster.status()).backup_lag_s != 0:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+
+async def problems(cluster: Cluster) -> dict[str, str]:
+    return {problem.code: problem.message for problem in (await cluster.health()).problems}
 
 
 async def with_configs(root: Path, *created: str) -> None:
@@ -140,6 +145,8 @@ async def test_a_swarm_that_was_replaced_keeps_its_state_and_refuses_writes(tmp_
             assert await names(cluster) == ["before"]
             with pytest.raises(pyswarm.FailedPrecondition, match="accepts no writes"):
                 await cluster.configs.create("lost", b"x")
+            assert "superseded" in await problems(cluster)
+            assert not (await cluster.health()).is_ready
     options = {"backup": policy(tmp_path), "executor": executor(), "force_new_cluster": True}
     async with Cluster.open(tmp_path / "old", **options) as cluster:
         await cluster.wait_ready(timeout=WAIT_S)
@@ -169,7 +176,7 @@ async def test_a_running_swarm_keeps_its_location(tmp_path, quick, monkeypatch):
     async with Cluster.init(state_dir=tmp_path / "other", executor=executor()):
         pass
     async with node(tmp_path, "other") as cluster:
-        assert "another swarm" in cluster._backend.node.backup.progress().problem
+        assert "another swarm" in (await problems(cluster))["backup"]
     async with node(tmp_path, "third") as cluster:
         assert await names(cluster) == ["mine"]
 
@@ -248,6 +255,8 @@ async def test_a_failing_store_delays_no_write_and_is_caught_up_later(tmp_path, 
             await cluster.configs.create(f"c{number}", b"x")
         stream = cluster._backend.node.backup
         await until(lambda: "cannot be reached" in stream.progress().problem)
+        assert "backup" in await problems(cluster) and (await cluster.health()).is_ready
+        assert (await cluster.status()).backup_failures
         assert stream._writer._buffer_bytes <= 2000
         location.unlink()
         (tmp_path / "away").rename(location)

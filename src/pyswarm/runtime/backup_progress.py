@@ -1,0 +1,25 @@
+"""What the rest of a node can learn about its continuous backup."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import attrs
+
+
+@attrs.frozen
+class BackupProgress:
+    """The state of the backup, as its writer sees it."""
+
+    lag_s: float
+    problem: str
+    """What is wrong and what to do, or ""."""
+
+
+class RunningBackup(Protocol):
+    """The methods are described in :class:`~pyswarm.runtime.backup_stream.BackupStream`."""
+
+    @property
+    def failures(self) -> int: ...
+    def progress(self) -> BackupProgress | None: ...
+    async def wait_started(self) -> None: ...
