@@ -11,8 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
+from pyswarm.backups.writer import was_replaced
 from pyswarm.model.faults import OUTAGE_CODE, fault_labels, reported_faults
 from pyswarm.node.checks import NO_MAJORITY_PROBLEM
+from pyswarm.node.leadership import SUPERSEDED, SUPERSEDED_HINT
 from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0
@@ -70,6 +72,10 @@ def _certain_problems(node: RunningNode) -> Iterator[Fault]:
     manager = node.machine.manager
     if manager is not None and manager.disk_error:
         yield "disk", f"its log cannot be written: {manager.disk_error}"
+    if manager is not None and was_replaced(manager):
+        yield "superseded", f"{SUPERSEDED}; {SUPERSEDED_HINT}"
+    elif node.backup is not None and (progress := node.backup.progress()) and progress.problem:
+        yield "backup", progress.problem
     if node.peer_problem:
         yield "second-swarm", node.peer_problem
 

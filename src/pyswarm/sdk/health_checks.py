@@ -47,7 +47,7 @@ ADVICE: Mapping[str, str] = {
 }
 """What to do about each kind of problem. The faults that are missing here include their advice."""
 
-NOT_SERVING = frozenset({"stopped", "disk"})
+NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
 
 

@@ -90,3 +90,7 @@ class Status(Serializable):
     that another program uses, or a full disk; "" if nothing is."""
     faults: Mapping[str, str] = attrs.field(factory=dict, metadata=since(5))
     """The parts of ``problem``, by the codes of :class:`Problem`."""
+    backup_lag_s: float | None = attrs.field(default=None, metadata=since(5))
+    """On a leader with ``backup``, the age of the oldest write that is not backed up yet."""
+    backup_failures: int | None = attrs.field(default=None, metadata=since(5))
+    """On a node with ``backup``, how often writing it has failed since the node started."""

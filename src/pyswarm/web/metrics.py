@@ -131,6 +131,12 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
     yield _gauge(
         "pyswarm_node_healthy", "Whether this node has a session and no fault.", is_healthy
     )
+    if status.backup_lag_s is not None:
+        text = "Age of the oldest write that the backup lacks."
+        yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)
+    if status.backup_failures is not None:
+        text = "Failed attempts to write the backup."
+        yield _counter("pyswarm_backup_failures", text, status.backup_failures)
     if is_manager:
         yield from _manager_metrics(status)
     if contents is not None:

@@ -35,6 +35,7 @@ def status_of(node: RunningNode) -> Status:
         leader_id = manager.leader.node_id if manager.leader is not None else ""
         managers = managers_of(node)
         stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
+    progress = node.backup.progress() if node.backup is not None else None
     return Status(
         node_id=machine.node_id,
         hostname=machine.config.description.hostname,
@@ -60,6 +61,8 @@ def status_of(node: RunningNode) -> Status:
         stale_since=stale_since,
         problem=own_problem(node),
         faults=own_faults(node),
+        backup_lag_s=progress.lag_s if progress is not None else None,
+        backup_failures=node.backup.failures if node.backup is not None else None,
     )
 
 
