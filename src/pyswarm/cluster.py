@@ -419,12 +419,26 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         The backup has everything that was committed before the call. With ``stale``, it has what
         this manager knows, and no leader is needed. The swarm keeps serving requests meanwhile.
+        A client of ``pyswarm://`` writes it on its own host.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
         it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
         return await sdk.swarm.backup(self._member, path, stale=stale)
+
+    @local
+    async def recover(self, *, dry_run: bool = False) -> sdk.Recovery:
+        """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
+
+        The running replica with the most recent log becomes the only voter. The others set their
+        state aside and join it as new nodes, and so do missing replicas that return. Writes that
+        only the missing replicas have are lost, so call this only if they will not return.
+        ``dry_run`` changes nothing, and returns what would be done. See docs/replicas.md.
+
+        Raises ``FailedPrecondition`` while a quorum exists, and for a swarm without replicas.
+        """
+        return await sdk.recover(self._backend, dry_run=dry_run)
 
     @reads(on_workers=True)
     async def resolve(self, name: str) -> sdk.resolution.Resolved:

@@ -34,6 +34,7 @@ from pyswarm.cli.stack_commands import stack
 from pyswarm.cli.status import logs, ls, ps, status
 from pyswarm.cli.swarm import swarm
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil.addresses import is_swarm_url
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
@@ -269,19 +270,29 @@ def plan(file: str, as_json: bool) -> None:
         print_report(f"{waiting}: {result.explain(waiting)}", err=True)
 
 
+def _backup_source(ctx: click.Context, param: click.Parameter, value: str) -> str:
+    if not is_swarm_url(value):
+        click.Path(exists=True).convert(value, param, ctx)
+    return value
+
+
 @pyswarm.command()
-@click.argument("source", metavar="STATE_DIR|SOCKET", type=click.Path(exists=True, path_type=Path))
+@click.argument("source", metavar="STATE_DIR|SOCKET|URL", callback=_backup_source)
 @click.argument("target", type=click.Path(path_type=Path))
 @STALE
 @JSON
-def backup(source: Path, target: Path, stale: bool, as_json: bool) -> None:
+def backup(source: str, target: Path, stale: bool, as_json: bool) -> None:
     """Back up a manager into the new directory TARGET.
 
     STATE_DIR is the state directory of a stopped manager or a running daemon; SOCKET is a daemon's
-    control socket. No key is needed, and encrypted data stays encrypted. To back up a manager that
-    is embedded in a program, call `await cluster.backup(path)`.
+    control socket; URL is the pyswarm:// address of an application's replicas. No unlock key is
+    needed. To back up another manager that is embedded in a program, call `cluster.backup(path)`.
     """
-    written = _back_up(source, target, stale)
+    if is_swarm_url(source):
+        with connected(source) as cluster:
+            written = cluster.backup(target, stale=stale)
+    else:
+        written = _back_up(Path(source), target, stale)
     if as_json:
         result = {"path": str(written.path), "files": len(written.files), "bytes": written.size}
         print_json({**result, "locked": written.locked})

@@ -76,6 +76,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
         )
         managers = cluster.status().managers
     leaders = {manager.node_id for manager in managers if manager.is_leader}
+    spares = {manager.node_id for manager in managers if not manager.is_voter}
     unreachable = {manager.node_id for manager in managers if manager.reachability == "unreachable"}
     rows = [
         {
@@ -85,6 +86,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
             "availability": str(node.availability),
             "role": str(node.role),
             "leader": node.id in leaders,
+            "spare": node.id in spares,
             "unreachable": node.id in unreachable,
             "version": version_of(node.description),
             "labels": dict(node.labels),
@@ -93,7 +95,9 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
     ]
 
     def role(row: dict[str, Any]) -> str:
-        return ", ".join([row["role"], *(key for key in ("leader", "unreachable") if row[key])])
+        return ", ".join(
+            [row["role"], *(key for key in ("leader", "spare", "unreachable") if row[key])]
+        )
 
     def extra_template_fields(row: dict[str, Any]) -> dict[str, object]:
         state = "Leader" if row["leader"] else "Unreachable" if row["unreachable"] else "Reachable"

@@ -12,7 +12,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, print_result
+from pyswarm.cli.output import JSON, format_time, print_result
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
@@ -48,9 +48,9 @@ QUIET = click.option("-q", "--quiet", is_flag=True, help="Print only the token o
 @click.group()
 @ON
 def swarm() -> None:
-    """Create, join, leave, unlock or configure a swarm.
+    """Create, join, leave, unlock, recover or configure a swarm.
 
-    These commands act on a running `pyswarm daemon`.
+    These commands act on a running `pyswarm daemon`, except for `recover`.
     """
 
 
@@ -217,6 +217,29 @@ def unlock(control: str, as_json: bool) -> None:
         waiting_for("the manager to open its state")
         daemon.unlock(key.strip())
     print_result({"unlocked": True}, "This manager is unlocked.")
+
+
+@swarm.command()
+@click.option("--dry-run", is_flag=True, help="Only show the survivor, and what may be lost.")
+@CONTROL
+@JSON
+def recover(dry_run: bool, control: str, as_json: bool) -> None:
+    """End a lost quorum among the replicas of an application.
+
+    The running replica with the most recent state becomes the only voter, and the others join it.
+    Use it with `--on pyswarm://…`, and only if the missing replicas will not return.
+    """
+    with connected(control, write=not dry_run) as cluster:
+        waiting_for("the replicas")
+        recovery = cluster.recover(dry_run=dry_run)
+    verb = "Would recover" if dry_run else "Recovered"
+    print_result(
+        recovery.to_dict(),
+        f"{verb} from {recovery.survivor} ({recovery.addr}) at version {recovery.version}.",
+        f"Joining it: {', '.join(recovery.followers) or 'no other running replica'}",
+        f"Missing: {', '.join(recovery.missing) or 'none'}",
+        f"Writes after {format_time(recovery.current_at)} may be lost.",
+    )
 
 
 @swarm.command("unlock-key")

@@ -37,6 +37,7 @@ from pyswarm.node.inputs import PeersFound
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.machine import NodeMachine
 from pyswarm.node.manager import Manager
+from pyswarm.node.membership import node_of_member
 from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.raft import Configuration, EntryKind, latest_configuration
 from pyswarm.store import Reader, Store
@@ -89,6 +90,15 @@ class PeerState:
     """The number of managers of its swarm, spares included."""
     created_at: float = 0.0
     """When its swarm was founded."""
+    log_term: int = 0
+    log_index: int = 0
+    """The index of its last log entry; 0 if a swarm cannot be recovered from its disk."""
+    voters: tuple[str, ...] = attrs.field(default=(), converter=tuple[str, ...])
+    """The node ids of the voters in its latest configuration."""
+    current_at: float = 0.0
+    """The time up to which its copy of the state is known to have been current."""
+    is_superseded: bool = False
+    """Whether its swarm accepts no writes, because the backup has continued without it."""
 
     @property
     def has_leader(self) -> bool:
@@ -277,7 +287,10 @@ def stored_state(own: PeerState, store: Store, configuration: Configuration) -> 
 def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> PeerState:
     """Return what a replica reports while its node runs. ``caller`` is the asking node's id."""
     manager = machine.manager
-    if manager is None or not manager.store.has_swarm or manager.replica.disk_refusal:
+    if manager is None or manager.replica.disk_refusal:
+        return own
+    own = _with_log_state(own, manager)
+    if not manager.store.has_swarm:
         return own
     swarm, replica = manager.store.swarm, manager.replica
     if is_superseded(manager.store, replica):
@@ -288,13 +301,28 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
         # An entry that this replica has stored but not applied may be an acknowledged write.
         has_data=state.has_data or _has_unapplied_data(manager),
         leadership=f"{replica.epoch} {replica.term} {replica.leader}" if replica.leader else "",
-        epoch=replica.epoch,
         commit_index=replica.commit_index,
         root=root_digest(swarm.root_ca.trusted[0]),
         token=swarm.root_ca.worker_token,
         manager_token=swarm.root_ca.manager_token if swarm.format >= REPLICAS_FORMAT else "",
         is_leader=machine.is_leader,
         has_removed_caller=any(revoked.node_id == caller for revoked in swarm.revoked),
+    )
+
+
+def _with_log_state(own: PeerState, manager: Manager) -> PeerState:
+    """Return ``own`` with the facts by which a recovery chooses its survivor."""
+    replica = manager.replica
+    members = replica.configuration.members
+    is_usable = replica.configuration.get(replica.id) is not None and not manager.disk_error
+    return attrs.evolve(
+        own,
+        epoch=replica.epoch,
+        log_term=replica.last_term,
+        log_index=replica.last_index if is_usable else 0,
+        voters=tuple(node_of_member(member).node_id for member in members if member.voter),
+        current_at=max(manager.confirmed_at, manager.store.stamp),
+        is_superseded=is_superseded(manager.store, replica),
     )
 
 

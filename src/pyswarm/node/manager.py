@@ -68,6 +68,8 @@ NO_LEADER = (
 
 STRAY = "stray"
 """The refusal that is stored on the disk of a replica whose swarm yields to another."""
+LEFT_OUT = "left-out"  # the swarm was recovered from another replica
+RECOVERING = "recovering"  # the swarm is being recovered from this disk
 
 REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
 MANAGER_COUNT_KEY = "managers"
@@ -645,6 +647,10 @@ def refusal_error(member_id: int, refusal: str) -> SwarmError:
         return diverged_error("demote and remove the node, and join it again from a new directory")
     if refusal == STRAY:
         return ForeignPeer("this replica's swarm has no data, and yields to that of its peers")
+    if refusal == LEFT_OUT:
+        return Unavailable("the swarm was recovered from another replica, which this one will join")
+    if refusal == RECOVERING:
+        return Unavailable("the swarm is being recovered from this replica, which restarts for it")
     return DiskLost(member_id, is_copy=True, hint=REJOIN_HINT)
 
 

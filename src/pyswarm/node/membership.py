@@ -27,6 +27,7 @@ from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.nodes import drop_replica
 from pyswarm.node.plugins import plugins_of, plugins_to_record
 from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.orchestrator.reasons import because
@@ -41,6 +42,7 @@ from pyswarm.raft import (
     Replica,
     UpdateMember,
 )
+from pyswarm.raft.disaster import succeeds
 from pyswarm.store import Change, Reader, Transaction
 
 C = TypeVar("C", bound=MembershipChange)
@@ -204,14 +206,22 @@ class RaftMembership:
     ) -> None:
         """If the cluster was recreated by force from one member, demote the managers that are not
         Raft members, since they are considered lost. They get no tasks unless they return. Such a
-        cluster is recognized by nodes whose member id is from another epoch."""
+        cluster is recognized by nodes whose member id is from another epoch.
+
+        After ``cluster.recover()``, the other replicas are removed instead, because they join again
+        as new nodes."""
         member_nodes = [tx.node(node_id) for node_id in self._members]
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return
+        is_recovery = any(succeeds(configuration.epoch, status.epoch) for status in statuses)
         for node in list(tx.nodes()):
             was_manager = node.manager is not None or node.spec.desired_role is Role.MANAGER
-            if was_manager and node.id not in members:
+            if not was_manager or node.id in members:
+                continue
+            if is_recovery and is_replica(node):
+                drop_replica(tx, node)
+            else:
                 spec = replace(node.spec, desired_role=Role.WORKER)
                 lost = replace(node, spec=spec, left_seat=False)
                 if node.state is not NodeState.DOWN:

@@ -187,11 +187,12 @@ def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
 
     ``is_unreachable`` means that the node is a manager that does not respond. Two cases are not
     problems. A drained worker is under maintenance, so it may be in any state. A stopped elastic
-    replica without a vote may have left permanently, which happens after every deployment.
+    replica without a vote may have left permanently, which happens after every deployment and
+    every recovery.
     """
     name, policy = node.hostname or node.id, replica_policy(node.description)
-    is_spare = node.manager is not None and not node.manager.is_voter
-    if is_spare and policy is not None and policy.is_elastic and has_stopped(node):
+    is_voter = node.manager is not None and node.manager.is_voter
+    if not is_voter and policy is not None and policy.is_elastic and has_stopped(node):
         return ""
     if is_unreachable:
         return f"manager {name} is unreachable"

@@ -26,6 +26,9 @@ from pyswarm.raft.log import surviving_entries
 from pyswarm.raft.snapshot import Snapshot
 
 EPOCH_BITS = 63  # the epoch stays positive when stored as a signed 64-bit number
+RANDOM_BITS = 32  # the part of a successor's epoch that tells concurrent recoveries apart
+GENERATIONS = 1 << (EPOCH_BITS - RANDOM_BITS)
+GENERATIONS_APART_MAX = 64  # an unrelated epoch is this close once in 30 million times
 
 
 @attrs.frozen
@@ -45,6 +48,20 @@ def new_epoch(old: int, entropy: Entropy) -> int:
         epoch = int.from_bytes(entropy(8), "big") >> (64 - EPOCH_BITS)
         if epoch not in (0, old):
             return epoch
+
+
+def successor_epoch(old: int, entropy: Entropy) -> int:
+    """Return an epoch that :func:`succeeds` ``old``: its upper bits count on from those of
+    ``old``, and its lower bits are random."""
+    generation = ((old >> RANDOM_BITS) + 1) % GENERATIONS
+    return generation << RANDOM_BITS | int.from_bytes(entropy(RANDOM_BITS // 8), "big")
+
+
+def succeeds(epoch: int, old: int) -> bool:
+    """Return whether ``epoch`` was derived from ``old`` by one or more calls of
+    :func:`successor_epoch`. 0 stands for an unknown epoch, which succeeds none."""
+    apart = ((epoch >> RANDOM_BITS) - (old >> RANDOM_BITS)) % GENERATIONS
+    return epoch != 0 and 0 < apart <= GENERATIONS_APART_MAX
 
 
 def latest_configuration(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Configuration:

@@ -126,6 +126,11 @@ class Replica:
         return self._s.log.last_index
 
     @property
+    def last_term(self) -> int:
+        """The term of the last entry in the log; 0 if the log is empty."""
+        return self._s.log.term_at(self.last_index) or 0
+
+    @property
     def commit_index(self) -> int:
         """The index of the last entry known to be committed."""
         return self._s.log.commit_index

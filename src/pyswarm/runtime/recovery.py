@@ -61,8 +61,11 @@ def check_not_backup(state_dir: object) -> None:
         )
 
 
-async def make_new_cluster(disk: Disk, recovered: RecoveredState, addr: str) -> RecoveredState:
-    """Make the node's log the start of a new swarm. The change is on disk when this returns.
+async def make_new_cluster(
+    disk: Disk, recovered: RecoveredState, addr: str, epoch: int = 0
+) -> RecoveredState:
+    """Make the node's log the start of a new swarm, by default with a random ``epoch``. The change
+    is on disk when this returns.
 
     Raises ``FailedPrecondition`` on a worker, and the errors of the disk.
     """
@@ -74,7 +77,7 @@ async def make_new_cluster(disk: Disk, recovered: RecoveredState, addr: str) -> 
         log.hard_state,
         log.snapshot,
         log.entries,
-        epoch=new_epoch(log.hard_state.epoch, loop_entropy),
+        epoch=epoch or new_epoch(log.hard_state.epoch, loop_entropy),
         context=member_context(record.identity.node_id, addr),
     )
     await disk.write_now(forced.hard_state, forced.entries)

@@ -164,7 +164,16 @@ if TYPE_CHECKING:
     from pyswarm.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.runner import values as values
+    from pyswarm.runtime.backup import (
+        Image as Image,
+        backup_target as backup_target,
+        write_image as write_image,
+    )
     from pyswarm.runtime.backup_info import Backup as Backup
+    from pyswarm.runtime.backup_transfer import (
+        decode_image as decode_image,
+        encode_image as encode_image,
+    )
     from pyswarm.runtime.bootstrap import StateDir as StateDir
     from pyswarm.runtime.log_broker import (
         Lines as Lines,
@@ -274,7 +283,9 @@ else:
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",
             "pyswarm.backups.policy": "BackupPolicy",
+            "pyswarm.runtime.backup": "Image backup_target write_image",
             "pyswarm.runtime.backup_info": "Backup",
+            "pyswarm.runtime.backup_transfer": "decode_image encode_image",
             "pyswarm.runtime.bootstrap": "StateDir",
             "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",
             "pyswarm.runtime.network": "Network Transport",

@@ -100,7 +100,7 @@ async def test_a_client_uses_the_swarm_without_becoming_a_node(tmp_path):
                 assert (await anext(events)).name == "web"
             async with client.lock("migrate") as lease:
                 await lease.cluster.objects(Counter).create("runs", Counter(1))
-            for method in (client.leave, client.crash, partial(client.backup, tmp_path / "b")):
+            for method in (client.leave, client.crash):
                 with pytest.raises(FailedPrecondition, match="acts on one node"):
                     await method()
         async with connect(*swarm.addrs, write=False) as reader:

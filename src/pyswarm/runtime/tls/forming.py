@@ -63,17 +63,23 @@ async def ask_peer(
     *,
     node_id: str = "",
     caller: PeerState | None = None,
+    recover_epoch: int | None = None,
 ) -> PeerState | NoAnswer:
     """Return the state of the replica at ``addr``. ``node_id`` is the caller's node id, if it has
     one, and ``caller`` is its state, from which the replica learns of a second swarm.
 
-    ``admission`` also asks the replica to promote the caller. If the replica refuses, its error is
-    raised.
+    ``admission`` also asks the replica to promote the caller, and ``recover_epoch`` to recover the
+    swarm of that epoch from its disk. If the replica refuses, its error is raised.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
-    question = {"admission": admission and attrs.asdict(admission), "node_id": node_id}
+    question: dict[str, Any] = {
+        "admission": admission and attrs.asdict(admission),
+        "node_id": node_id,
+    }
     if caller is not None and caller.swarm_id:
         question["caller"] = attrs.asdict(attrs.evolve(caller, token="", manager_token=""))
+    if recover_epoch is not None:
+        question["recover"] = recover_epoch
     body = json.dumps(question).encode()
     try:
         with plain_errors():
@@ -98,7 +104,8 @@ async def ask_peer(
 
 class Responder:
     """Answers :func:`ask_peer` with ``state(node_id)``, after passing any promotion request to
-    ``admit``, and the state of a caller that belongs to a swarm to ``on_caller``."""
+    ``admit``, the state of a caller that belongs to a swarm to ``on_caller``, and the epoch of a
+    request for a recovery to ``recover``."""
 
     def __init__(
         self,
@@ -106,7 +113,9 @@ class Responder:
         state: Callable[[str], PeerState],
         admit: Callable[[PromotionRequest], Awaitable[bool]] | None = None,
         on_caller: Callable[[PeerState], None] | None = None,
+        recover: Callable[[int], None] | None = None,
     ) -> None:
+        self._recover = recover
         self._on_caller = on_caller
         self._keys = keys
         self._state = state
@@ -141,6 +150,8 @@ class Responder:
             request, is_promoted = json.loads(question), False
             if self._on_caller is not None and "caller" in request:
                 self._on_caller(_load(PeerState, request["caller"]))
+            if self._recover is not None and "recover" in request:
+                self._recover(request["recover"])
             if (admission := request.get("admission")) is not None:
                 if self._admit is None:
                     raise Unavailable("this replica is not a manager")

@@ -13,6 +13,7 @@ from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.protocols import Operation, Target, require
 from pyswarm.sdk.backends.remote import RemoteBackend
+from pyswarm.sdk.rescue import download_backup
 
 LOST = "the connection to the replica was lost"
 
@@ -25,6 +26,8 @@ class NetworkBackend(RemoteBackend):
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
+        if (target._target, operation.name) == ("cluster", "backup"):
+            return await download_backup(self, *args, **kwargs)
         # The methods that act on one node have the names of their features. A fail-over would
         # repeat them on the next node.
         if target._target == "cluster":

@@ -43,6 +43,7 @@ from pyswarm.sdk.backends.support import Feature, Unsupported
 if TYPE_CHECKING:
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
+    from pyswarm.sdk.rescue import Recovery
     from pyswarm.sdk.status import Status
     from pyswarm.sdk.streams import Stream
     from pyswarm.store import Store
@@ -356,6 +357,15 @@ class NodeBackend(StoreBackend, Protocol):
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
         """Write a backup to ``path`` with everything that was committed before this call."""
+
+    async def capture(self, *, stale: bool) -> core.Image:
+        """Return what :meth:`backup` would write."""
+
+    async def plan_recovery(self) -> Recovery:
+        """Return what a recovery from a lost quorum would do now."""
+
+    async def recover(self, plan: Recovery) -> None:
+        """Carry out ``plan``, unless that has been done, and wait for the new leader."""
 
     async def leave(self, *, force: bool) -> None:
         """Leave the swarm: stop the node and delete the swarm's state from its disk."""

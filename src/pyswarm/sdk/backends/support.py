@@ -27,6 +27,7 @@ Feature = Literal[
     "objects",
     "plugins",
     "probes",
+    "recover",
     "reschedule",
     "resolve",
     "transactions",
@@ -89,7 +90,6 @@ def _not_for_clients(method: str, hint: str) -> Refusal:
 
 NETWORK: Unsupported = {
     **REMOTE,
-    "backup": _not_for_clients("backup", "run `pyswarm backup` on a replica's host"),
     "crash": _not_for_clients("crash", _CALL_IT_THERE),
     "leave": _not_for_clients("leave", "to disconnect, leave the block of Cluster.connect"),
     "wait_stopped": _not_for_clients("wait_stopped", _CALL_IT_THERE),
@@ -136,6 +136,7 @@ DOCKER: Unsupported = {
     ),
     "plugins": _not_on_docker("remove_plugin()", "Docker's managers have no admission functions"),
     "probes": Refusal("a Docker swarm has no TCP or HTTP probes", "use a health check command"),
+    "recover": _not_on_docker("recover()", "on a manager: docker swarm init --force-new-cluster"),
     "reschedule": _not_on_docker(
         "reschedule()", "Docker's scheduler has no plug-ins, and retries by itself"
     ),

@@ -7,8 +7,8 @@ runs, the node's own endpoint answers them. The replica asks its peers again whe
 its leader, since all their addresses may have changed, and keeps watching for a second swarm
 (:mod:`pyswarm.node.peer_watch`).
 
-If the node's disk is refused, as outdated, diverged or part of a stray swarm, the replica sets it
-aside and joins as a new node. The application keeps its ``Cluster`` meanwhile.
+If the node's disk is refused, as outdated, diverged, left out of a recovery or part of a stray
+swarm, the replica sets it aside and joins as a new node. The application keeps its ``Cluster``.
 """
 
 from __future__ import annotations
@@ -64,15 +64,17 @@ from pyswarm.node.formation import (
     unanswered_peers_error,
 )
 from pyswarm.node.inputs import RefuseDisk
-from pyswarm.node.manager import STRAY
+from pyswarm.node.manager import LEFT_OUT, STRAY
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.node.peer_watch import WATCH_EVERY_S, PeerWatch, foreign_problem, has_missed_rotation
+from pyswarm.node.rescue import was_left_out
 from pyswarm.raft import latest_configuration
 from pyswarm.raft.starts import OUTDATED
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.backup_restore import in_use_error, new_founder
 from pyswarm.runtime.bootstrap import PreparedNode, Settings
 from pyswarm.runtime.location import former_addresses
+from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk, RecoveredState, set_aside
 from pyswarm.runtime.peers import PeerList
 from pyswarm.runtime.recovery import ReopenOptions, check_not_backup
@@ -85,8 +87,9 @@ from pyswarm.sdk.backends.local.admission import admit, remove_earlier_identitie
 from pyswarm.sdk.backends.local.clients import ClientServer
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
+from pyswarm.sdk.backends.local.rescue import Rescuer, complete_recovery
 from pyswarm.sdk.backends.local.startup import run_prepared
-from pyswarm.storage import FileDirectory
+from pyswarm.storage import FileDirectory, MemoryDirectory
 
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 1.0  # between two surveys
@@ -136,6 +139,8 @@ class ReplicaStartup:
         )
         self._may_found = bootstrap_expect != 0
         self._labels = {**settings.labels, REPLICA_LABEL: self._policy.label}
+        if settings.state is None:  # the state must outlive a node that restarts for a recovery
+            settings = attrs.evolve(settings, state_dir=MemoryDirectory())
         self.settings: Settings = attrs.evolve(settings, labels=self._labels)
         """The node's settings. Their labels are updated when the replica's policy changes."""
         self._swarm = attrs.evolve(swarm, is_forming=self._policy.bootstrap_expect > 1)
@@ -149,6 +154,7 @@ class ReplicaStartup:
         self._first_survey: Survey = {}
         self._awaits_promotion = False  # whether it is a worker that no current leader has admitted
         self._member: Member | None = None
+        self._rescuer: Rescuer | None = None
         self._admitting = trio.Lock()
         self._watch = PeerWatch()
         self._successors: list[str] = []  # peers to whose swarm this replica's own has yielded
@@ -175,9 +181,8 @@ class ReplicaStartup:
             self._own_state = self._new_peer_state(machine.config.addr, machine.identity)
             assert isinstance(prepared.network, NodeNetwork)
             self._watch, state = PeerWatch(), partial(member_state, self._own_state, machine)
-            responder = Responder(
-                self._peers.keys, state, self._admit, partial(self._note_peer, machine)
-            )
+            on_caller = partial(self._note_peer, machine)
+            responder = Responder(self._peers.keys, state, self._admit, on_caller, self._recover)
             prepared.network.on_formation = responder.receive
             return prepared
         raise self._reason
@@ -185,6 +190,7 @@ class ReplicaStartup:
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._is_started = False
+        self._rescuer = Rescuer(self._current_node, self._peers.keys, self._survey_all)
         await member.nursery.start(self._run, member)
 
     async def _run(self, member: Member, *, task_status: trio.TaskStatus[None]) -> None:
@@ -202,6 +208,8 @@ class ReplicaStartup:
             await self._supervise(current, on_ready)
             while True:
                 await current.release_node()
+                # Autolock may have been turned on, or its key rotated, since the start.
+                self._open_options = ReopenOptions(current.directory.unlock_key)
                 prepared = await self._prepare_until_deadline()
                 async with run_prepared(self.settings, prepared) as current:
                     await self._supervise(current, on_ready)
@@ -214,6 +222,7 @@ class ReplicaStartup:
     async def _supervise(self, member: Member, on_ready: Callable[[], None]) -> None:
         """Serve clients and watch the peers. Return only if the node has to be replaced."""
         self._member, member.replaced = member, trio.Event()
+        member.rescuer = self._rescuer
         member.node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ClientServer(member, self._peers.keys).run)
@@ -258,6 +267,7 @@ class ReplicaStartup:
             open_options = ReopenOptions()  # the key would lock a new directory
         disk, recovered = await bootstrap.reopen_disk(state_dir, open_options)
         try:
+            recovered = await complete_recovery(disk, recovered, self._peers, self._own_state)
             outcome = await self._examine(disk, recovered)
         except BaseException:
             await disk.aclose()
@@ -310,6 +320,8 @@ class ReplicaStartup:
         wait_s = min(RESTART_LOOKUP_S, (self._deadline - trio.current_time()) / 2)
         addrs, unresolved = await self._peers.resolve(max(wait_s, 0))
         own_state = self._new_peer_state(self._configured_addr(), record.identity)
+        if log is not None:  # after a recovery, this tells the other survivors to follow
+            own_state = attrs.evolve(own_state, epoch=log.hard_state.epoch)
         survey = {
             **await self._peers.survey([*addrs, record.addr], own_state),
             **unresolved,
@@ -339,6 +351,9 @@ class ReplicaStartup:
         led = {addr: peer for addr, peer in states_of(survey).items() if peer.has_leader}
         self._successors = [addr for addr, peer in led.items() if peer.outranks(own)]
         refusal = STRAY if self._successors else OUTDATED if is_outdated(own, log, survey) else ""
+        peers = states_of(survey).items()
+        if later := [addr for addr, peer in peers if was_left_out(own.swarm_id, own.epoch, peer)]:
+            self._successors, refusal = later, LEFT_OUT
         if refusal:
             starts = attrs.evolve(log.hard_state.starts, refusal=refusal)
             await disk.write_now(attrs.evolve(log.hard_state, starts=starts))
@@ -494,6 +509,21 @@ class ReplicaStartup:
         async with self._admitting:
             return await admit(self._member.node, admission)
 
+    def _recover(self, epoch: int) -> None:
+        if self._rescuer is not None:
+            self._rescuer.begin(epoch)
+
+    def _current_node(self) -> RunningNode:
+        assert self._member is not None
+        return self._member.node
+
+    async def _survey_all(self) -> Survey:
+        member = self._member
+        assert member is not None
+        _, answers = await self._survey(member)
+        # The replica may be unable to reach its own address.
+        return {**answers, member.addr: member_state(self._own_state, member.node.machine)}
+
     async def _survey(self, member: Member) -> tuple[Survey, Survey]:
         """Survey the peers and the known managers, and tell the node what was found.
 
@@ -522,6 +552,8 @@ class ReplicaStartup:
 
     def _note_peer(self, machine: NodeMachine, peer: PeerState) -> None:
         self._watch.note(member_state(self._own_state, machine), peer, trio.current_time())
+        if self._rescuer is not None and self._rescuer.follow(peer) and peer.addr:
+            self._successors = [peer.addr]
 
     async def _watch_peers(self, member: Member) -> None:
         """Report a second swarm behind this replica's name, or yield to it."""

@@ -25,7 +25,7 @@ from pyswarm.node.ignored import (
 )
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
-from pyswarm.runtime.backup import Backup
+from pyswarm.runtime.backup import Backup, Image
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.log_broker import LogBroker
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
@@ -36,9 +36,11 @@ from pyswarm.runtime.usage import UsageBroker
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.local import backup, departure, readiness, traces
+from pyswarm.sdk.backends.local.rescue import Rescuer
 from pyswarm.sdk.backends.local.status import status_of
 from pyswarm.sdk.backends.protocols import NodeBackend, with_timeout
 from pyswarm.sdk.core import ImageResolver
+from pyswarm.sdk.rescue import Recovery
 from pyswarm.sdk.status import Status
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory
@@ -73,6 +75,8 @@ class Member(NodeBackend):
         self.replaced: trio.Event | None = None
         """For a replica, which joins again if its disk is refused: set once this node's successor
         has taken its place."""
+        self.rescuer: Rescuer | None = None
+        """Set for a replica, since only replicas can find each other without a leader."""
 
     # -- replacing a node whose disk was refused
 
@@ -219,6 +223,30 @@ class Member(NodeBackend):
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> Backup:
         return await backup.write_backup(self.node, self.directory, path, stale=stale)
+
+    async def capture(self, *, stale: bool) -> Image:
+        if not stale:
+            await self.barrier()
+        return await backup.capture_state(self.node, self.directory)
+
+    async def plan_recovery(self) -> Recovery:
+        self.check_manager()
+        return await self._require_rescuer().plan()
+
+    async def recover(self, plan: Recovery) -> None:
+        await self._require_rescuer().carry_out(plan)
+        await self.wait_ready(None)  # until this object has taken on the restarted node
+
+    def _require_rescuer(self) -> Rescuer:
+        if self.rescuer is None:
+            raise FailedPrecondition(
+                "only the replicas of Cluster.form can be recovered while they run",
+                hint="restart one manager with force_new_cluster; on a daemon, run "
+                "`pyswarm swarm init --force-new-cluster`",
+            )
+        if self.has_stopped:
+            self.check_alive()
+        return self.rescuer
 
     async def leave(self, *, force: bool) -> None:
         await departure.leave(self.node, force=force)

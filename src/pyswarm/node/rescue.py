@@ -1,0 +1,71 @@
+"""Decides how the replicas of ``Cluster.form`` end a lost quorum.
+
+The survivor with the most recent log becomes the only voter, as with ``force_new_cluster``. Its new
+epoch is the :func:`~pyswarm.raft.disaster.successor_epoch` of the old one. Every replica of the old
+epoch that hears of it, now or after years, therefore knows that it was left out: it sets its disk
+aside and joins as a new node, even if it has a leader again.
+
+A replica whose disk is refused or cannot be written reports no log. It is never chosen, and it does
+not count towards a quorum.
+"""
+
+from __future__ import annotations
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.node.formation import PeerState, Survey, states_of
+from pyswarm.raft.disaster import succeeds
+
+
+class QuorumExists(FailedPrecondition):
+    """The swarm can elect a leader by itself, so a recovery could only lose data."""
+
+
+def was_left_out(swarm_id: str, epoch: int, peer: PeerState) -> bool:
+    """Return whether ``peer`` has gone on from a recovery of this swarm and epoch."""
+    return peer.swarm_id == swarm_id and succeeds(peer.epoch, epoch)
+
+
+def members_of(swarm_id: str, survey: Survey) -> dict[str, PeerState]:
+    """Return the replicas of a swarm that answered, by one address each."""
+    states = states_of(survey).items()
+    return dict({one.run: (addr, one) for addr, one in states if one.swarm_id == swarm_id}.values())
+
+
+def choose_survivor(members: dict[str, PeerState]) -> str:
+    """Return the address of the replica from which to recover.
+
+    Raises :class:`QuorumExists`, and ``FailedPrecondition`` if no replica can be chosen.
+    """
+    if any(peer.has_leader for peer in members.values()):
+        raise QuorumExists(
+            "the swarm has a leader, so it needs no recovery",
+            hint="`pyswarm status` lists its problems",
+        )
+    if earlier := [addr for addr, peer in members.items() if peer.token and not peer.root]:
+        raise FailedPrecondition(
+            f"these replicas run a release that cannot take part: {', '.join(earlier)}",
+            hint="upgrade or stop them, or recover from a state directory with force_new_cluster",
+        )
+    candidates = {
+        addr: peer
+        for addr, peer in members.items()
+        if peer.log_index and not any(succeeds(one.epoch, peer.epoch) for one in members.values())
+    }
+    if not candidates:
+        raise FailedPrecondition(
+            "no running replica has a usable copy of the state",
+            hint="repair the replicas' disks, or restore a backup",
+        )
+    # This is Raft's order of logs. The node id makes concurrent recoveries choose alike.
+    addr, best = max(
+        candidates.items(), key=lambda one: (one[1].log_term, one[1].log_index, one[1].node_id)
+    )
+    running = {peer.node_id for peer in candidates.values() if peer.epoch == best.epoch}
+    count = len(running.intersection(best.voters))
+    # A swarm that has lost its backup to another one accepts writes again only after a recovery.
+    if 2 * count > len(best.voters) and not best.is_superseded:
+        raise QuorumExists(
+            f"{count} of {len(best.voters)} voters are running, so the swarm has a quorum",
+            hint="wait for the election; if there is none, check the links between the replicas",
+        )
+    return addr

@@ -1,0 +1,100 @@
+"""The methods that rescue a swarm from outside: a recovery, and a backup on the caller's host."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from functools import partial
+
+import attrs
+import trio
+
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.clock import wall_time
+from pyswarm.model.serializable import Serializable
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend, NodeBackend, require_node
+from pyswarm.sdk.operations import ApiObject, reads, streams, writes
+from pyswarm.sdk.streams import Stream
+
+PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's pulses
+
+
+@exported_by("pyswarm")
+@attrs.frozen(kw_only=True)
+class Recovery(Serializable):
+    """What ``cluster.recover()`` has done, or would do."""
+
+    survivor: str
+    """The name of the replica whose copy of the state is kept."""
+    addr: str
+    """Its address."""
+    epoch: int
+    """The Raft epoch that ends with the recovery."""
+    version: int
+    """The index of the last entry in the survivor's log."""
+    current_at: float
+    """The time up to which its copy is known to be complete, in seconds since the Unix epoch.
+    Writes that the missing replicas acknowledged later may be lost."""
+    followers: tuple[str, ...]
+    """The other running replicas, which join the survivor as new nodes."""
+    missing: tuple[str, ...]
+    """The managers that did not answer."""
+
+
+class Rescue(ApiObject, target="rescue"):
+    """The steps that run on a replica. A recovery has two, so that a client whose replica restarts
+    during the second step repeats that step instead of planning again."""
+
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
+    @reads
+    async def _plan(self) -> Recovery:
+        return await require_node(self._member, "recover").plan_recovery()
+
+    @writes
+    async def _carry_out(self, plan: Recovery) -> None:
+        await require_node(self._member, "recover").recover(plan)
+
+    @streams
+    def _backup_parts(self, stale: bool) -> Stream[bytes]:
+        member = require_node(self._member, "backup")
+        return Stream(member.loop, _BackupParts(member, stale))
+
+
+class _BackupParts:
+    """The state of a manager at the moment when the stream is opened."""
+
+    def __init__(self, member: NodeBackend, stale: bool) -> None:
+        self._member = member
+        self._stale = stale
+        self._parts: deque[bytes] = deque()
+
+    async def open(self) -> None:
+        self._parts.extend(core.encode_image(await self._member.capture(stale=self._stale)))
+
+    async def take(self) -> list[bytes] | None:
+        count = min(len(self._parts), PARTS_PER_FRAME)
+        return [self._parts.popleft() for _ in range(count)] or None
+
+    def close(self) -> None:
+        self._parts.clear()
+
+
+async def recover(backend: Backend, *, dry_run: bool) -> Recovery:
+    """See ``cluster.recover``."""
+    plan = await Rescue(backend)._plan()
+    if not dry_run:
+        await Rescue(backend)._carry_out(plan)
+    return plan
+
+
+async def download_backup(
+    backend: Backend, path: str | os.PathLike[str], *, stale: bool = False
+) -> core.Backup:
+    """Write a backup of the manager behind ``backend`` to ``path`` on this host."""
+    target = core.backup_target(path)
+    async with Rescue(backend)._backup_parts(stale) as stream:
+        image = core.decode_image([part async for part in stream])
+    return await trio.to_thread.run_sync(partial(core.write_image, image, target, wall_time()))

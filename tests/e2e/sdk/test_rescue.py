@@ -1,0 +1,206 @@
+"""``cluster.recover()`` and ``cluster.backup()`` over ``pyswarm://``, with replicas on loopback."""
+
+import json
+import os
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+import pyswarm
+from pyswarm import Cluster, FailedPrecondition, PermissionDenied
+from pyswarm.sdk.backends.local import forming
+from pyswarm.sdk.backends.local.backup import restore
+from pyswarm.secretstore import UnlockKey
+from swarms import WAIT_S, executor, free_ports
+
+SECRET = pyswarm.new_secret()
+
+
+@dataclass
+class Note:
+    text: str
+
+
+class Replicas:
+    """Replicas r0, r1 …, each in a task of its own."""
+
+    def __init__(self, root, nursery, count, options):
+        self.root, self.nursery, self.options = root, nursery, options
+        self.addrs = [f"127.0.0.1:{port}" for port in free_ports(count)]
+        self.url = "pyswarm://" + ",".join(self.addrs)
+        self.running, self.scopes = {}, {}
+
+    def launch(self, number, **options):
+        async def run():
+            defaults = {"peers": self.addrs, "secret": SECRET, "name": f"r{number}", "managers": 3}
+            defaults |= {"listen_addr": self.addrs[number], "executor": executor()}
+            state = self.root and self.root / str(number)
+            with trio.CancelScope() as self.scopes[number]:
+                form = Cluster.form(state, **defaults | self.options | options)
+                async with form as self.running[number]:
+                    await trio.sleep_forever()
+            self.running.pop(number, None)
+
+        self.nursery.start_soon(run)
+
+    async def start(self, *numbers, **options):
+        for number in numbers:
+            self.launch(number, **options)
+        await self.until(lambda: set(numbers) <= set(self.running))
+
+    async def crash(self, *numbers):
+        for number in numbers:
+            await self.running[number].crash()
+            self.scopes[number].cancel()
+        await self.until(lambda: not set(numbers) & set(self.running))
+
+    async def until(self, condition):
+        with trio.fail_after(WAIT_S):
+            while not condition():  # noqa: ASYNC110
+                await trio.sleep(0.02)
+
+    async def until_whole(self):
+        """Wait until the running replicas are exactly the nodes of one swarm, and all are ready."""
+        with trio.fail_after(WAIT_S):
+            while True:
+                ids = {one.node_id for one in self.running.values()}
+                seen = [await one.status() for one in self.running.values()]
+                healths = [await one.health() for one in self.running.values()]
+                if (
+                    all(health.is_ready and health.is_healthy for health in healths)
+                    and all({manager.node_id for manager in one.managers} == ids for one in seen)
+                    and all(one.nodes == {"ready": len(ids)} for one in seen)
+                ):
+                    return
+                await trio.sleep(0.05)
+
+    async def voters(self):
+        managers = (await next(iter(self.running.values())).status()).managers
+        return sorted(int(one.hostname[1:]) for one in managers if one.is_voter)
+
+
+@asynccontextmanager
+async def replicas(root, count, **options):
+    async with trio.open_nursery() as nursery:
+        group = Replicas(root, nursery, count, options)
+        await group.start(*range(count))
+        yield group
+        for one in list(group.running.values()):
+            await one.crash()  # a clean stop would wait for the hand-over of votes
+        nursery.cancel_scope.cancel()
+
+
+async def notes(cluster):
+    return {one.name for one in await cluster.objects(Note).list()}
+
+
+async def write(group, name):
+    """Store a note, and wait until every running replica has it."""
+    await next(iter(group.running.values())).objects(Note).create(name, Note(name))
+    for one in group.running.values():
+        assert name in await notes(one)
+
+
+async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection():
+    async with replicas(None, 3) as group, Cluster.connect(group.url, secret=SECRET) as client:
+        await write(group, "kept")
+        with pytest.raises(FailedPrecondition, match="has a leader"):
+            await client.recover()
+        await group.crash(0, 1)
+        plan = await client.recover(dry_run=True)
+        assert (plan.survivor, plan.followers, plan.missing) == ("r2", (), ("r0", "r1"))
+        assert not (await client.health()).is_ready
+        assert (await client.recover()).survivor == "r2"
+        assert await notes(client) == await notes(group.running[2]) == {"kept"}
+        assert [one.code for one in (await client.health()).problems] == ["few-voters"]
+        await group.start(0, 1)
+        await group.until_whole()
+        assert await notes(group.running[0]) == {"kept"}
+
+
+@pytest.mark.long
+async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path):
+    async with replicas(tmp_path, 5, managers=5) as group:
+        await group.crash(4)
+        await group.running[0].update(autolock=True)
+        key = await group.running[0].unlock_key()
+        await write(group, "recent")
+        await group.crash(0, 1, 2)
+        group.launch(4)  # it lacks the note, and waits for a leader
+        async with Cluster.connect(f"pyswarm://{group.addrs[4]}", secret=SECRET) as client:
+            recovery = await client.recover()
+            assert (recovery.survivor, recovery.followers) == ("r3", ("r4",))
+            assert await notes(client) == {"recent"}
+        await group.until(lambda: 4 in group.running)
+        await group.start(0, 1, 2, unlock_key=key)  # a majority of the former voters
+        await group.until_whole()
+        assert await notes(group.running[0]) == {"recent"}
+
+
+@pytest.mark.long
+async def test_former_voters_that_have_revived_the_old_swarm_yield(tmp_path, monkeypatch):
+    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+    async with replicas(tmp_path, 3) as group:
+        await group.crash(0, 1)
+        await group.running[2].recover()
+        await write(group, "new")
+        await group.crash(2)
+        await group.start(0, 1)
+        await write(group, "forked")
+        await group.start(2)
+        await group.until_whole()
+        assert [await notes(one) for one in group.running.values()] == [{"new"}] * 3
+        assert len(list((tmp_path / "0").glob("*/raft"))) == 1  # the fork is set aside
+
+
+@pytest.mark.long
+async def test_the_command_recovers_from_a_spare(tmp_path):
+    async def command(*words):
+        line = [sys.executable, "-m", "pyswarm", "--on", group.url, *words]
+        done = await trio.run_process(
+            line, env={**os.environ, "PYSWARM_SECRET": SECRET}, capture_stdout=True
+        )
+        return done.stdout.decode()
+
+    async with replicas(tmp_path, 4) as group:
+        await write(group, "kept")
+        assert (await command("node", "ls")).count("manager, spare") == 1
+        await group.crash(*await group.voters())
+        [(number, spare)] = group.running.items()
+        await command("backup", "--stale", group.url, str(tmp_path / "backup"))
+        assert (tmp_path / "backup" / "backup.json").is_file()
+        assert f"Would recover from r{number}" in await command("swarm", "recover", "--dry-run")
+        async with Cluster.connect(group.url, secret=SECRET, write=False) as reader:
+            with pytest.raises(PermissionDenied):
+                await reader.recover()
+        assert len(json.loads(await command("swarm", "recover", "--json"))["missing"]) == 3
+        assert await notes(spare) == {"kept"}
+        assert "warning: only 1 of 3 voters" in await command("status", "--check")
+
+
+async def test_a_swarm_without_replicas_names_its_own_way_of_recovery():
+    async with Cluster.init() as cluster:
+        with pytest.raises(FailedPrecondition) as caught:
+            await cluster.recover()
+        assert "force_new_cluster" in caught.value.hint
+
+
+async def test_a_client_writes_a_locked_backup_on_its_own_host(tmp_path):
+    async with (
+        replicas(None, 1, managers=1) as group,
+        Cluster.connect(group.url, secret=SECRET) as client,
+    ):
+        await client.update(autolock=True)
+        key, names = await client.unlock_key(), {str(number) for number in range(12)}
+        for name in names:  # more than one frame
+            await client.objects(Note).create(name, Note(os.urandom(100_000).hex()))
+        backup = await client.backup(tmp_path / "backup")
+        assert backup.locked and backup.path == tmp_path / "backup"
+        with pytest.raises(pyswarm.AlreadyExists):
+            await client.backup(tmp_path / "backup")
+    await restore(tmp_path / "backup", tmp_path / "state", unlock_key=UnlockKey.parse(key))
+    async with Cluster.open(tmp_path / "state", unlock_key=key) as restored:
+        assert await notes(restored) == names
