@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm.agent.executor import Executor
+from pyswarm.backups.policy import BackupPolicy
 from pyswarm.cluster import T as T_
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
@@ -112,6 +113,7 @@ from pyswarm.sdk.options import ServiceFilters
 from pyswarm.sdk.options import SwarmSettings
 from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.rebalancing import Rebalanced
+from pyswarm.sdk.rescue import Recovery
 from pyswarm.sdk.resolution import Resolved
 from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import StackOutcome
@@ -294,6 +296,11 @@ class Lease(SyncProxy):
 class ObjectRequests(SyncProxy):
     """Reads and writes objects as resources."""
 
+class Rescue(SyncProxy):
+    """The steps that run on a replica. A recovery has two, so that a client whose replica restarts
+    during the second step repeats that step instead of planning again.
+    """
+
 class ScalingRequests(SyncProxy):
     """The requests of an autoscaler, in the node or in a daemon."""
 
@@ -427,6 +434,7 @@ class Cluster(Block[Cluster]):
         admission: Sequence[AdmissionFunction] | None = None,
         ipam: Mapping[str, IpamDriver] | None = None,
         storage: Storage | None = None,
+        backup: BackupPolicy | str | PathLike[str] | None = None,
         root_cert: Pem | None = None,
         root_key: Pem | None = None,
     ) -> Self:
@@ -488,7 +496,8 @@ class Cluster(Block[Cluster]):
         shared: bool = False,
         **options: Unpack[NodeOptions],
     ) -> Self:
-        """Restart the node of the directory, or create a swarm if the directory holds none.
+        """Restart the node of the directory, or create a swarm if the directory holds none. With
+        ``backup``, it restores that instead of creating a swarm, unless the location is empty.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
@@ -522,8 +531,9 @@ class Cluster(Block[Cluster]):
         With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
         stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
         default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
-        see each other may found two. The other keywords are those of :meth:`open_or_init`. See
-        docs/replicas.md.
+        see each other may found two, and with 0, none is ever founded. With ``backup``, replicas
+        without state restore it instead. The other keywords are those of :meth:`open_or_init`. See
+        docs/replicas.md and docs/backups.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
@@ -634,10 +644,21 @@ class Cluster(Block[Cluster]):
 
         The backup has everything that was committed before the call. With ``stale``, it has what
         this manager knows, and no leader is needed. The swarm keeps serving requests meanwhile.
+        A client of ``pyswarm://`` writes it on its own host.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
         it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
+        """
+    def recover(self, *, dry_run: bool = False) -> Recovery:
+        """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
+
+        The running replica with the most recent log becomes the only voter. The others set their
+        state aside and join it as new nodes, and so do missing replicas that return. Writes that
+        only the missing replicas have are lost, so call this only if they will not return.
+        ``dry_run`` changes nothing, and returns what would be done. See docs/replicas.md.
+
+        Raises ``FailedPrecondition`` while a quorum exists, and for a swarm without replicas.
         """
     def resolve(self, name: str) -> Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
