@@ -3,6 +3,8 @@ them without the code that computes them."""
 
 from __future__ import annotations
 
+from textwrap import shorten
+
 import attrs
 
 import pyswarm
@@ -11,9 +13,16 @@ from pyswarm.model import Service, Task
 from pyswarm.model.serializable import Serializable, Variant, counted
 from pyswarm.model.value import since
 
+EXPLANATION_MAX = 400  # the characters of an explanation that a ``repr`` shows
+
 
 def _named(service: Service) -> str:
     return f"<Service {service.spec.name}>"
+
+
+def _first_explanation(explanations: tuple[object, ...]) -> str:
+    more = f", and {len(explanations) - 1} more" if len(explanations) > 1 else ""
+    return f"<{shorten(str(explanations[0]), EXPLANATION_MAX)}{more}>" if explanations else "()"
 
 
 @exported_by("pyswarm")
@@ -54,7 +63,7 @@ class Blocked(Variant):
     tasks: tuple[Task, ...] = attrs.field(repr=counted("task"))
     """The tasks that find no node or address. It is empty if the service waits for something else,
     such as the approval of an update."""
-    explanations: tuple[pyswarm.Explanation, ...] = attrs.field(repr=counted("explanation"))
+    explanations: tuple[pyswarm.Explanation, ...] = attrs.field(repr=_first_explanation)
     """One explanation for each distinct cause among those tasks."""
 
 
