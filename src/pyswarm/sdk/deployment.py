@@ -32,7 +32,6 @@ from pyswarm.model.references import with_container
 from pyswarm.model.requests import Step, Together
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
-from pyswarm.node.lookup import find
 from pyswarm.node.rotations import current_version
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.node.stack_undo import inverse_steps
@@ -295,14 +294,12 @@ def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> 
 
 def _check_external(view: Reader, stack: Stack) -> None:
     for external in stack.external:
-        try:
-            find(view, external.kind, external.name)
-        except NotFound:
-            hint = f"create it first: the file calls this {external.kind} external"
-            error = external.place.refuse(
-                f"{external.kind} {external.name} is not in the swarm", hint
-            )
-            raise NotFound(error.message, hint=hint, details=error.details) from None
+        kind, name = external.kind, external.name
+        if view.by_name(kind, name) or (kind == "network" and view.network(name)):
+            continue
+        hint = f"create it first: the file calls this {kind} external"
+        error = external.place.refuse(f"{kind} {name} is not in the swarm", hint)
+        raise NotFound(error.message, hint=hint, details=error.details)
 
 
 # -- choosing the version of each secret and config

@@ -44,7 +44,7 @@ async def test_a_short_name_never_selects_by_the_beginning_of_an_id(tmp_path: Pa
         file = tmp_path / "stack.yml"
         file.write_text(
             "services: {web: {image: sleeper, secrets: [key]}}\n"
-            f"secrets: {{key: {{external: true, name: '{secret.id[:2]}'}}}}"
+            f"secrets: {{key: {{external: true, name: '{secret.id[:12]}'}}}}"
         )
         with pytest.raises(NotFound):
             await cluster.stacks.deploy("shop", file)
