@@ -63,12 +63,15 @@ _FACTORIES_BY_NAME = {"None": None} | {factory.__name__: factory for factory in 
 
 
 def with_detail_tag(value: object, data: Any) -> Any:
-    """Tag ``data`` with what it lacks of ``value``: a named time zone, the bound of a deque, or the
-    built-in factory of a defaultdict. Other data is returned unchanged."""
+    """Tag ``data`` with what it lacks of ``value``: a named time zone, a fold, the bound of a
+    deque, or the built-in factory of a defaultdict. Other data is returned unchanged."""
     tag = ""
     if isinstance(value, datetime | time):
+        name = "time" if isinstance(value, time) else "datetime"
         if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
-            tag = f"{'time' if isinstance(value, time) else 'datetime'} in {value.tzinfo.key}"
+            tag = f"{name} in {value.tzinfo.key}"
+        elif value.fold:
+            tag = f"{name} fold"
     elif type(value) is deque and value.maxlen is not None:
         tag = f"deque {value.maxlen}"
     elif type(value) is defaultdict and value.default_factory in _FACTORIES_BY_NAME.values():
@@ -83,6 +86,8 @@ def with_detail(value: Any, tag: str) -> Any:
             return value.astimezone(ZoneInfo(zone))
         case ["time", "in", zone], time():
             return value.replace(tzinfo=ZoneInfo(zone))
+        case [_, "fold"], datetime() | time():
+            return value.replace(fold=1)
         case ["deque", bound], deque():
             return deque(value, int(bound))
         case ["defaultdict", factory], defaultdict():

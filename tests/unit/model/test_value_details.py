@@ -57,6 +57,7 @@ def stored(cls, value):
     [
         (datetime, MORNING),
         (datetime, datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)),
+        (datetime, datetime(2026, 10, 25, 2, 30, fold=1)),
         (datetime | None, MORNING),
         (time, time(9, 30, tzinfo=BERLIN)),
         (tuple[int, datetime], (1, MORNING)),
