@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 from collections.abc import Collection
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
-from pyswarm.model.parse import parse_bytes
+from pyswarm.model.parse import parse_bytes, parse_host
 
 HELP = {
     "healthcheck": "A shell command that succeeds while the task is healthy.",
@@ -96,13 +95,9 @@ def port(text: str) -> str:
 
 
 def host_entry(text: str) -> str:
-    """Convert ``NAME:ADDRESS`` or ``NAME=ADDRESS`` to a line of ``/etc/hosts``."""
-    name, _, address = text.partition("=" if "=" in text else ":")
-    try:
-        return f"{ipaddress.ip_address(address.strip('[]'))} {name}"
-    except ValueError:
-        hint = "write it like db:192.0.2.7"
-        raise InvalidArgument(f"invalid host entry: {shown(text)}", hint=hint) from None
+    """Convert ``NAME:ADDRESS`` or ``NAME=ADDRESS`` to a line of ``/etc/hosts``. A name alone, which
+    only a removal accepts, is returned unchanged."""
+    return parse_host(text) if ":" in text or "=" in text else text
 
 
 def variable(text: str) -> str:

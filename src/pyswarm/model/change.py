@@ -37,10 +37,15 @@ from pyswarm.model.keyword_rules import config, contradiction, network, secret
 from pyswarm.model.list_options import (
     ListOption,
     Present,
+    constraint_key,
     describe_key,
     generic_entries,
+    host_key,
+    mount_key,
     pair_entries,
     reference_option,
+    removed_constraints,
+    removed_hosts,
     removed_mounts,
     removed_networks,
     removed_ports,
@@ -50,7 +55,13 @@ from pyswarm.model.list_options import (
     variable_name,
 )
 from pyswarm.model.objects import Endpoint
-from pyswarm.model.parse import check_port_count, parse_mount, parse_ports, parse_preference
+from pyswarm.model.parse import (
+    check_port_count,
+    parse_host,
+    parse_mount,
+    parse_ports,
+    parse_preference,
+)
 from pyswarm.model.references import reference_parts, with_id_and_name
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels, shares_from_labels
@@ -105,7 +116,10 @@ class ListEdits(TypedDict, total=False):
     """Kernel parameters to set."""
     sysctl_rm: Pairs
     """Kernel parameters to remove: ``NAME``, or ``NAME=VALUE``."""
-    constraint_add: Annotated[Names, ListOption("constraint", "constraints")]
+    constraint_add: Annotated[
+        Names,
+        ListOption("constraint", "constraints", key=constraint_key, removed=removed_constraints),
+    ]
     """Constraints to add."""
     constraint_rm: Names
     """Constraints to remove."""
@@ -143,7 +157,7 @@ class ListEdits(TypedDict, total=False):
             "mount",
             "mounts",
             single_entry(parse_mount),
-            attrgetter("target"),
+            mount_key,
             removed_mounts,
             is_value=False,
         ),
@@ -178,10 +192,12 @@ class ListEdits(TypedDict, total=False):
     """Supplementary groups to add."""
     group_rm: Names
     """Supplementary groups to remove."""
-    host_add: Annotated[Names, ListOption("host entry", "hosts")]
-    """Lines to add to ``/etc/hosts``."""
+    host_add: Annotated[
+        Names, ListOption("host entry", "hosts", single_entry(parse_host), host_key, removed_hosts)
+    ]
+    """Entries to add to ``/etc/hosts``: ``"ADDRESS NAME"`` or ``"NAME:ADDRESS"``."""
     host_rm: Names
-    """Lines to remove from ``/etc/hosts``."""
+    """Entries to remove from ``/etc/hosts``, or their names."""
     dns_add: Annotated[Names, ListOption("name server", "dns", field="nameservers")]
     """Name servers to add."""
     dns_rm: Names
@@ -264,14 +280,28 @@ def changed(
         options[key if key in KEYWORDS else f"update_{key}"] = argument
     edited = apply_list_edits(spec, edits, network_id=network_id, endpoint=endpoint)
     result = with_options(edited, options)
-    for key in options:
-        part, *names = KEYWORDS[key].paths[0]
-        for name in names if part == "labels" else ():
-            if edited.labels.get(name) not in (spec.labels.get(name), result.labels.get(name)):
-                raise contradiction(key, f"the change of the label {name}")
+    _check_settings(spec, edited, result, options, edits)
     if force:
         return with_options(result, {"force_update": result.task.force_update + 1})
     return result
+
+
+def _check_settings(
+    before: ServiceSpec,
+    edited: ServiceSpec,
+    after: ServiceSpec,
+    options: Iterable[str],
+    edits: Mapping[str, Any],
+) -> None:
+    """Refuse a setting whose keyword undoes what ``label_add`` or ``label_rm`` did to its label."""
+    labels = LIST_OPTIONS["label"]
+    added = [labels.entries(item)[0][0] for item in _arguments(labels, edits.get("label_add", ()))]
+    for key in options:
+        part, *names = KEYWORDS[key].paths[0]
+        for name in names if part == "labels" else ():
+            is_edited = name in added or edited.labels.get(name) != before.labels.get(name)
+            if is_edited and edited.labels.get(name) != after.labels.get(name):
+                raise contradiction(key, f"the change of the label {name}")
 
 
 # -- the add and remove options

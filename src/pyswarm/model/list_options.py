@@ -6,6 +6,8 @@ that the add option accepts, which names only the entry that it would add.
 
 from __future__ import annotations
 
+import posixpath
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
@@ -15,13 +17,15 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ids import abbreviates
 from pyswarm.model.build import KEYWORDS
 from pyswarm.model.keyword_rules import environment, network
-from pyswarm.model.parse import parse_mount, parse_ports
+from pyswarm.model.parse import parse_host, parse_mount, parse_ports
 from pyswarm.model.references import reference_parts
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path
-from pyswarm.model.specs import PortConfig, Preference, Ulimit
+from pyswarm.model.specs import Mount, PortConfig, Preference, Ulimit
 from pyswarm.model.states import PublishMode
+
+_spaced_operator = re.compile(r"(?<!\s)\s*([=!<>]+)\s*")
 
 # -- from arguments to entries
 
@@ -92,6 +96,24 @@ def variable_name(entry: str) -> str:
     return entry.partition("=")[0]
 
 
+def constraint_key(constraint: str) -> str:
+    """Return a constraint without the spaces around its operator, which have no meaning."""
+    return _spaced_operator.sub(r"\1", constraint.strip(), count=1)
+
+
+def mount_key(mount: Mount) -> str:
+    """Return the directory of a mount, so that ``/data/`` and ``/data`` are the same key."""
+    return posixpath.normpath(mount.target)
+
+
+def host_key(line: str) -> str:
+    """Return a host entry as a line. Earlier releases stored ``NAME:ADDRESS`` unconverted."""
+    try:
+        return " ".join(parse_host(line).split())
+    except InvalidArgument:
+        return line
+
+
 def describe_key(key: object) -> str:
     """Return a key as a user would write it."""
     if isinstance(key, Preference):
@@ -131,13 +153,26 @@ def _key_or_entry(option: ListOption, item: Any, present: Present) -> Removals:
         yield describe_key(key) + (" with that value" if same_key and not matches else ""), matches
 
 
+def removed_constraints(option: ListOption, item: Any, present: Present) -> Removals:
+    """Select a constraint, however it is spaced."""
+    (text,) = text_entries(item)
+    yield text, present.by_key.get(constraint_key(text), [])
+
+
+def removed_hosts(option: ListOption, item: Any, present: Present) -> Removals:
+    """Select a host entry, or all entries that are for one name alone."""
+    (text,) = text_entries(item)
+    of_name = (same for line, same in present.by_key.items() if line.split()[1:] == [text])
+    yield text, present.by_key.get(host_key(text)) or [entry for same in of_name for entry in same]
+
+
 def removed_mounts(option: ListOption, item: Any, present: Present) -> Removals:
     """Select a mount by its target. If the argument has a source, that must match too."""
     if isinstance(item, str) and item in present.by_key:
         yield item, present.by_key[item]
         return
     mount = parse_mount(item)
-    same_target = present.by_key.get(mount.target, [])
+    same_target = present.by_key.get(mount_key(mount), [])
     yield (
         f"{mount.source}:{mount.target}" if mount.source else mount.target,
         [entry for entry in same_target if mount.source in ("", entry.source)],

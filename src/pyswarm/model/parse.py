@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
 from math import isfinite
 from typing import Any, TypeVar
 
@@ -175,6 +177,22 @@ def parse_mount(text: str | Mount) -> Mount:
         raise InvalidArgument(f"invalid mount: {shown(text)}", hint=_MOUNT_HINT)
     kind = MountType.BIND if parts[0].startswith(("/", ".", "~")) else MountType.VOLUME
     return Mount(target=parts[1], source=parts[0], type=kind, read_only=parts[2:] == ["ro"])
+
+
+def parse_host(text: str) -> str:
+    """Convert Docker's ``NAME:ADDRESS`` or ``NAME=ADDRESS`` to a line of ``/etc/hosts``. A line is
+    returned as it is."""
+    if isinstance(text, str):
+        if len(text.split()) > 1:
+            return text.strip()
+        name, _, address = text.strip().partition("=" if "=" in text else ":")
+        with suppress(ValueError):
+            address = address if address == "host-gateway" else str(ip_address(address.strip("[]")))
+            if name:
+                return f"{address} {name}"
+    raise InvalidArgument(
+        f"invalid host entry: {shown(text)}", hint='write it like "db:192.0.2.7" or "192.0.2.7 db"'
+    )
 
 
 OPERATING_SYSTEMS = (

@@ -37,7 +37,7 @@ class ListFilters(TypedDict, total=False):
     label: OneOf[str] | Mapping[str, str]
     """``"KEY"``, ``"KEY=VALUE"``, a list of such alternatives, or a mapping of labels that must all
     be present with exactly these values. For a task these are its container labels, and for a node
-    its engine labels."""
+    its engine labels. An empty list or mapping selects nothing."""
 
 
 @exported_by("pyswarm")
