@@ -16,7 +16,6 @@ from collections.abc import Iterable
 import attrs
 
 from pyswarm.model import NodeState
-from pyswarm.model.session import Trust
 from pyswarm.node.formation import (
     FOREIGN_HINT,
     PeerState,
@@ -45,17 +44,20 @@ class _Sighting:
     at: float
 
 
-def has_missed_rotation(machine: NodeMachine, trust: Trust, survey: Survey) -> bool:
+def has_missed_rotation(machine: NodeMachine, anchors: Iterable[bytes], survey: Survey) -> bool:
     """Return whether the swarm has gone on without this replica, to a root certificate that is not
-    in its ``trust``. No member accepts its certificate then, so it can only join again."""
-    if machine.manager is None or machine.manager.leader is not None:
+    among the ``anchors`` to which the replica's certificate chains. No member accepts that
+    certificate then, so the replica can only join again."""
+    manager = machine.manager
+    if machine.agent.session_id if manager is None else manager.leader is not None:
         return False
-    known_roots = root_digest(trust.root), root_digest(trust.coming)
+    last_index = 0 if manager is None else manager.replica.last_index
+    roots = [root_digest(anchor) for anchor in anchors]
     return any(
         peer.is_leader
         and peer.swarm_id == machine.identity.swarm_id
-        and peer.commit_index > machine.manager.replica.last_index
-        and peer.root not in known_roots
+        and peer.commit_index > last_index
+        and peer.root not in roots
         for peer in states_of(survey).values()
     )
 

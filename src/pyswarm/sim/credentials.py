@@ -37,3 +37,9 @@ class HostCredentials:
     renewals: int = 0
     is_copy: bool = False
     """Whether these credentials come from an old copy of the disk."""
+
+    @property
+    def anchors(self) -> list[bytes]:
+        """The trusted roots to which the certificate chains."""
+        trusted = self.trust.root, self.trust.coming
+        return [root for root in trusted if root and root in self.certificate.roots]

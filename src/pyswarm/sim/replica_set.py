@@ -143,9 +143,7 @@ class ReplicaSet:
         if refusal is None or (refusal and host.disk.is_full):
             self._world.at(SUPERVISOR_S, partial(self.restart, host))
         elif refusal:
-            state = host.disk.hard_state
-            starts = attrs.evolve(state.starts, refusal=refusal)
-            host.disk.stored.write(None, attrs.evolve(state, starts=starts), ())
+            _store_refusal(host, refusal)
         else:
             self._world.start(host)
 
@@ -242,8 +240,10 @@ class ReplicaSet:
         survey = self._ask(host, machine, watch.peers.addresses(machine, self._resolve(host)))
         own = member_state(_own_state(host), machine)
         watch.problem = foreign_problem(own, watch.peers.foreign_peers(own, now))
-        if credentials is not None and has_missed_rotation(machine, credentials.trust, survey):
+        if credentials is not None and has_missed_rotation(machine, credentials.anchors, survey):
             self._world.send_input(host, RefuseDisk(OUTDATED))
+            if machine.manager is None and not host.is_up:
+                _store_refusal(host, OUTDATED)  # the real process remembers this in memory
         elif (successor := watch.peers.successor(own, now)) is not None:
             self._successors[host.name] = [successor.addr]
             self._world.send_input(host, RefuseDisk(STRAY))
@@ -297,6 +297,12 @@ def is_ready(host: SimulatedHost) -> bool:
         return False
     own = machine.store.node(host.node_id)
     return own is not None and own.state is NodeState.READY and own.addr == host.addr
+
+
+def _store_refusal(host: SimulatedHost, refusal: str) -> None:
+    state = host.disk.hard_state
+    starts = attrs.evolve(state.starts, refusal=refusal)
+    host.disk.stored.write(None, attrs.evolve(state, starts=starts), ())
 
 
 def _own_state(host: SimulatedHost) -> PeerState:

@@ -84,6 +84,13 @@ class Credentials:
         """The roots that the node trusts."""
         return Trust(self.root_pem, self.coming_pem, as_of=self.as_of)
 
+    @property
+    def anchors(self) -> tuple[bytes, ...]:
+        """The trusted roots to which the certificate chains. During a rotation, that includes the
+        next root only once the certificate has been renewed."""
+        is_renewed = self.coming_pem and self.issuer == Issuer.of(load_bundle(self.coming_pem)[0])
+        return (self.root_pem, self.coming_pem) if is_renewed else (self.root_pem,)
+
     def trusting(self, trust: Trust) -> Credentials:
         """Return the same certificate with other trusted roots."""
         return attrs.evolve(self, root_pem=trust.root, coming_pem=trust.coming, as_of=trust.as_of)

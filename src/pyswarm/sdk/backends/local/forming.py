@@ -157,6 +157,7 @@ class ReplicaStartup:
         self._rescuer: Rescuer | None = None
         self._admitting = trio.Lock()
         self._watch = PeerWatch()
+        self._refusal = ""  # why the last node halted; one without a log cannot store that
         self._successors: list[str] = []  # peers to whose swarm this replica's own has yielded
 
     def without_timeout(self) -> ReplicaStartup:
@@ -207,6 +208,7 @@ class ReplicaStartup:
         try:
             await self._supervise(current, on_ready)
             while True:
+                self._refusal = current.node.machine.disk_refusal
                 await current.release_node()
                 # Autolock may have been turned on, or its key rotated, since the start.
                 self._open_options = ReopenOptions(current.directory.unlock_key)
@@ -284,7 +286,7 @@ class ReplicaStartup:
                 # otherwise find no state, and might found a new swarm.
                 swarm_id = "" if outcome == STRAY else recovered.record.identity.swarm_id
                 decision, addr = await self._decide(swarm_id)
-                kept = await set_aside(disk, state_dir)
+                kept, self._refusal = await set_aside(disk, state_dir), ""
                 self._observe("form.set-aside", "warning", reason=outcome, kept=kept)
         self._is_new = True
         settings = attrs.evolve(self.settings, advertise_addr=addr)
@@ -315,6 +317,8 @@ class ReplicaStartup:
         record, log = recovered.record, recovered.log
         if record is None or recovered.is_init_unfinished:
             return ""
+        if self._refusal:
+            return self._refusal
         if log is not None and log.hard_state.starts.refusal:
             return log.hard_state.starts.refusal
         wait_s = min(RESTART_LOOKUP_S, (self._deadline - trio.current_time()) / 2)
@@ -564,7 +568,7 @@ class ReplicaStartup:
             with suppress(SwarmError):
                 survey = await self._ask(self._watch.addresses(node.machine, addrs), node.machine)
                 assert isinstance(node.endpoint, TlsEndpoint)
-                if has_missed_rotation(node.machine, node.endpoint.credentials.trust, survey):
+                if has_missed_rotation(node.machine, node.endpoint.credentials.anchors, survey):
                     node.driver.act(RefuseDisk(OUTDATED))
             own, now = member_state(self._own_state, node.machine), trio.current_time()
             foreign = self._watch.foreign_peers(own, now)
