@@ -628,7 +628,13 @@ class Leadership:
         }
         cluster_now, led_s = self.clock.at(self._now), self._now - self._started_at
         states = voters.member_states(
-            replica, nodes, cluster_now, led_s=led_s, tick_s=tick_s, stalls=self._stalls
+            replica,
+            nodes,
+            cluster_now,
+            led_s=led_s,
+            tick_s=tick_s,
+            stalls=self._stalls,
+            resumed_at=store.swarm.resumed_at,
         )
         if proposed := self._vote_changes.propose_first(voters.vote_changes(states, cluster_now)):
             change, self._membership_index = proposed

@@ -123,6 +123,7 @@ def member_states(
     led_s: float,
     tick_s: float,
     stalls: StallDetector | None = None,
+    resumed_at: float = 0.0,
 ) -> list[MemberState]:
     """Return the states of the members whose ``nodes`` are given by member id, as seen at the
     cluster time ``now`` by a leader that has led for ``led_s`` seconds."""
@@ -140,6 +141,7 @@ def member_states(
         ticks = follower.heard_ticks_ago
         is_responsive = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
         is_stalled = id in stalled and id in active
+        silent_s = _unheard_s(node, now, led_s, resumed_at) if ticks is None else ticks * tick_s
         states.append(
             MemberState(
                 id,
@@ -148,12 +150,19 @@ def member_states(
                 is_active=id in active,
                 is_current=is_responsive and follower.match >= latest and not is_stalled,
                 is_caught_up=follower.caught_up,
-                # A member that has never answered may have been added only a moment ago.
-                silent_s=min(led_s, now - node.updated_at) if ticks is None else ticks * tick_s,
+                silent_s=silent_s,
                 is_stalled=is_stalled,
             )
         )
     return states
+
+
+def _unheard_s(node: Node, now: float, led_s: float, resumed_at: float) -> float:
+    """Return how long a member has been silent that has not answered this leader. It may have been
+    added only a moment ago. If an earlier leader has already lost it, that time counts too, so that
+    further elections do not delay its replacement."""
+    unchanged_s = now - max(node.updated_at, resumed_at)
+    return unchanged_s if node.state is NodeState.UNKNOWN else min(led_s, unchanged_s)
 
 
 def vote_changes(

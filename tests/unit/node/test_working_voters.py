@@ -51,8 +51,9 @@ def test_a_manager_that_leaves_just_after_a_crash_keeps_its_vote_for_now() -> No
     assert cluster.ask("m1", WEB).spec.name == "web"
 
 
-@pytest.mark.parametrize("name", ["m1", "m3"], ids=["leader", "follower"])
-def test_a_voter_whose_disk_hangs_gives_its_vote_to_a_spare(monkeypatch, name: str) -> None:
+@pytest.fixture
+def with_spare(monkeypatch) -> SteppedCluster:
+    """Three replicas that vote, and the spare ``m4``."""
     plain, labels = stepped_cluster.description, {REPLICA_LABEL: ReplicaPolicy(3, 1).label}
     monkeypatch.setattr(
         stepped_cluster, "description", lambda name: attrs.evolve(plain(name), engine_labels=labels)
@@ -60,7 +61,24 @@ def test_a_voter_whose_disk_hangs_gives_its_vote_to_a_spare(monkeypatch, name: s
     cluster = SteppedCluster.formed(3)
     cluster.join("m4", MANAGER_TOKEN)
     cluster.wait(1.0)
+    return cluster
+
+
+@pytest.mark.parametrize("name", ["m1", "m3"], ids=["leader", "follower"])
+def test_a_voter_whose_disk_hangs_gives_its_vote_to_a_spare(with_spare, name: str) -> None:
+    cluster = with_spare
     cluster[name].is_disk_held = True
     cluster.ask("m2", WEB)
     cluster.wait(2 * REPLACE_AFTER_S + 3)
     assert voters(cluster) == [other for other in cluster.hosts if other != name]
+
+
+def test_a_second_election_does_not_delay_the_replacement_of_a_crashed_leader(with_spare) -> None:
+    cluster = with_spare
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    cluster.wait(REPLACE_AFTER_S - 2)
+    leader.node.manager.replica.transfer_leadership()
+    cluster.new_leader(besides=leader.name)
+    cluster.wait(2.5)
+    assert voters(cluster) == ["m2", "m3", "m4"]
