@@ -53,6 +53,7 @@ from pyswarm.model.parse import (
     parse_cpus,
     parse_duration,
     parse_healthcheck,
+    parse_host,
     parse_mount,
     parse_platform,
     parse_preference,
@@ -178,8 +179,8 @@ class ServiceOptions(TypedDict, total=False):
     """Whether the root file system is read-only."""
     init: Annotated[bool, in_container("init")]
     """Whether an init process forwards signals and reaps child processes."""
-    hosts: Annotated[Sequence[str], in_container("hosts", trimmed)]
-    """Additional lines of ``/etc/hosts``: ``"ADDRESS NAME"``."""
+    hosts: Annotated[Sequence[str], in_container("hosts", each("hosts", parse_host))]
+    """Additional entries of ``/etc/hosts``: ``"ADDRESS NAME"`` or ``"NAME:ADDRESS"``."""
     cap_add: Annotated[Sequence[str], CAPABILITIES]
     """Linux capabilities to add. An update keeps those that were added before, unless the list is
     empty, and no longer drops these."""
