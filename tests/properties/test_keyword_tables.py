@@ -35,6 +35,7 @@ from pyswarm.model import (
 from pyswarm.model.build import KEYWORDS, Duration, Size
 from pyswarm.model.change import LIST_OPTIONS, ListEdits, changed
 from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.spec_paths import value_at
 
 HINTS = get_type_hints(ServiceChanges)
 PLAIN = [keyword for keyword in HINTS if keyword not in ListEdits.__annotations__]
@@ -182,9 +183,10 @@ def test_a_setting_and_another_value_of_its_label_are_refused(keyword: str) -> N
     for other in ({"labels": {name: "other"}}, {"label_add": {name: "other"}}):
         with pytest.raises(InvalidArgument, match="contradict"):
             changed(BARE, setting | other)
-    with pytest.raises(InvalidArgument, match="contradict"):
-        changed(changed(BARE, setting), setting | {"label_rm": name})
     unchanged = changed(BARE, {keyword: samples(keyword)[2]})
+    for other in ({"label_rm": name}, {"label_add": unchanged.labels}):
+        with pytest.raises(InvalidArgument, match="contradict"):
+            changed(unchanged, setting | other)
     assert changed(unchanged, setting | {"labels": unchanged.labels}) == changed(BARE, setting)
 
 
@@ -262,7 +264,7 @@ ENTRIES = {
     ),
     "config": (["a", "source=site,target=x"], ["ab", "source=site,target=y"]),
     "group": (["a"], ["ab"]),
-    "host": (["192.0.2.1 a"], ["192.0.2.1 b", "192.0.2.2 a"]),
+    "host": (["192.0.2.1 a", "a:192.0.2.1", "a=[2001:db8::1]"], ["192.0.2.1 b", "192.0.2.2 a"]),
     "dns": (["192.0.2.1"], ["192.0.2.11"]),
     "dns_search": (["a.example"], ["b.a.example"]),
     "dns_option": (["ndots:1"], ["ndots:2"]),
@@ -282,6 +284,27 @@ def test_a_removal_undoes_the_same_addition(name: str) -> None:
             added = changed(before, {f"{name}_add": entry})
             assert added != before
             assert changed(added, {f"{name}_rm": entry}) == before, entry
+
+
+@pytest.mark.parametrize(
+    ("name", "entry", "spelling"),
+    [
+        ("constraint", "node.labels.a==1", "node.labels.a == 1"),
+        ("mount", "data:/a", "data:/a/"),
+        ("host", "192.0.2.1 db", "db:192.0.2.1"),
+    ],
+)
+def test_another_spelling_is_the_same_entry(name: str, entry: str, spelling: str) -> None:
+    added = changed(BARE, {f"{name}_add": entry})
+    assert changed(added, {f"{name}_rm": spelling}) == BARE
+    assert len(value_at(changed(added, {f"{name}_add": spelling}), LIST_OPTIONS[name].path)) == 1
+
+
+def test_a_host_name_removes_its_entries() -> None:
+    spec = changed(BARE, {"host_add": ["db:192.0.2.1", "db:192.0.2.2", "db2:192.0.2.1"]})
+    assert changed(spec, {"host_rm": "db"}).task.container.hosts == ("192.0.2.1 db2",)
+    with pytest.raises(InvalidArgument, match="invalid host entry"):
+        changed(spec, {"host_add": "db"})
 
 
 # -- Python, the command line and stack files agree
