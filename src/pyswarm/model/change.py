@@ -290,15 +290,15 @@ def _check_settings(
     before: ServiceSpec,
     edited: ServiceSpec,
     after: ServiceSpec,
-    options: Iterable[str],
+    options: Mapping[str, Any],
     edits: Mapping[str, Any],
 ) -> None:
     """Refuse a setting whose keyword undoes what ``label_add`` or ``label_rm`` did to its label."""
     labels = LIST_OPTIONS["label"]
     added = [labels.entries(item)[0][0] for item in _arguments(labels, edits.get("label_add", ()))]
     for key in options:
-        part, *names = KEYWORDS[key].paths[0]
-        for name in names if part == "labels" else ():
+        is_setting = KEYWORDS[key].paths[0][:-1] == ("labels",)
+        for _, name in KEYWORDS[key].values(edited, options, key) if is_setting else ():
             is_edited = name in added or edited.labels.get(name) != before.labels.get(name)
             if is_edited and edited.labels.get(name) != after.labels.get(name):
                 raise contradiction(key, f"the change of the label {name}")
