@@ -99,6 +99,8 @@ NOT_A_MANAGER = (
     "Please run this command on a manager node or promote the current node to a manager."
 )
 
+NOT_TRUSTED = "The swarm no longer trusts this node's certificate, so the node has to join again."
+
 INIT_UNFINISHED = "This node stopped before its swarm was created."
 INIT_AGAIN_HINT = "initialise the swarm again in a new state directory"
 
@@ -122,6 +124,7 @@ class NodeMachine:
         self._managers = config.managers
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
+        self._refusal = ""  # the `disk_refusal` of a node that has no log to store it in
         self._removal = RemovalDetector()
         self._leader_format = 0  # the format of the last session's leader
         self._former_member_ids: tuple[int, ...] = ()
@@ -162,8 +165,8 @@ class NodeMachine:
 
     @property
     def disk_refusal(self) -> str:
-        """Why this manager's disk must not be used again, or "". The node halts if it is set."""
-        return "" if self.manager is None else self.manager.replica.disk_refusal
+        """Why this node's disk must not be used again, or "". The node halts if it is set."""
+        return self._refusal if self.manager is None else self.manager.replica.disk_refusal
 
     @property
     def managers(self) -> tuple[ManagerAddress, ...]:
@@ -229,6 +232,9 @@ class NodeMachine:
             case RefuseDisk(reason):
                 if self.manager is not None:
                     self.manager.replica.refuse_disk(reason)
+                else:
+                    self._refusal = reason
+                    self._halt("failed", FailedPrecondition(NOT_TRUSTED))
             case Supersede(reason):
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.supersede(reason)
