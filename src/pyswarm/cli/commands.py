@@ -20,11 +20,12 @@ from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_sta
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion
 from pyswarm.cli.containers import container, execute, inspect, volume
-from pyswarm.cli.events import events, objects
+from pyswarm.cli.events import events
 from pyswarm.cli.locks import lock
 from pyswarm.cli.names import HAS_FAILED
 from pyswarm.cli.networks import network
 from pyswarm.cli.nodes import node
+from pyswarm.cli.objects import object_group, objects
 from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
 from pyswarm.cli.payloads import config, secret
 from pyswarm.cli.queries import COMMANDS as QUERIES
@@ -84,7 +85,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     cls=SwarmGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     commands=[
-        *(swarm, node, service, secret, config, stack, run, events, objects, lock),
+        *(swarm, node, service, secret, config, stack, run, events, object_group, objects, lock),
         *(network, volume, execute, inspect, container),
         *(status, ls, ps, logs, *QUERIES, simulate, completion, backups, restore),
     ],

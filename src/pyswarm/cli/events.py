@@ -1,27 +1,14 @@
-"""``pyswarm events`` and ``pyswarm objects``: the swarm's changes, and applications' objects."""
+"""``pyswarm events``: prints the swarm's changes as they happen."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-import attrs
 import click
 
-from pyswarm.cli.address import CONTROL, STALE, connected
-from pyswarm.cli.formatting import FORMAT, chosen_template, go_fields
-from pyswarm.cli.output import (
-    JSON,
-    PRETTY,
-    format_time,
-    json_option,
-    print_inspected,
-    print_json,
-    print_line,
-    print_objects,
-    print_rows,
-)
+from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.output import format_time, json_option, print_json, print_line
 from pyswarm.cli.waiting import waiting_for
 
 if TYPE_CHECKING:
@@ -83,57 +70,3 @@ def _describe_event(event: Event, nodes: Mapping[str, str]) -> str:
 
     line = describe_change(event.old, event.new, event.because, nodes)
     return line or ("" if event.kind == "task" else str(event))
-
-
-@attrs.frozen
-class _AnySpec:
-    """Stands in for an application's class; ``to_dict`` returns the stored spec regardless."""
-
-
-@click.command()
-@click.argument("kind", required=False)
-@click.argument("name", required=False)
-@PRETTY
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def objects(
-    kind: str | None, name: str | None, pretty: bool, stale: bool, control: str, as_json: bool
-) -> None:
-    """List the objects that applications have stored, or print one.
-
-    Without KIND, the objects of all kinds are listed.
-    """
-    with connected(control) as cluster:
-        if kind and name:
-            handle = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale)
-            if chosen_template() is None:
-                print_objects(handle.to_dict(), pretty=pretty)
-            else:
-                print_inspected([handle.to_dict()], go_fields, pretty=pretty)
-            return
-        stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
-        kinds = [kind] if kind else cluster.object_kinds(**stale_option)
-        rows = [
-            obj.to_dict()
-            for each_kind in kinds
-            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale)
-        ]
-
-    def status(row: dict[str, Any]) -> str:
-        if row["error"] or row["pending_delete"]:
-            return f"error: {row['error']}" if row["error"] else "being removed"
-        return json.dumps(row["status"], ensure_ascii=False) if row["status"] else ""
-
-    if pretty:
-        print_inspected(rows, go_fields, pretty=True)
-    else:
-        print_rows(
-            rows,
-            *("kind", "name", "generation", status, "labels"),
-            extra_template_fields=lambda row: {
-                "spec": json.dumps(row["spec"], ensure_ascii=False),
-                "status": status(row),
-            },
-        )

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from pyswarm.machine import Caller
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.serializable import Serializable
@@ -755,6 +756,10 @@ class Resource(Serializable):
     """When the controller's present call began, if that call is taking long; otherwise 0."""
     unsettled_since: float = attrs.field(default=0.0, metadata=since(5))
     """When its removal began, or else since when its controller has been failing; otherwise 0."""
+    edited_at: float = attrs.field(default=0.0, metadata=since(5))
+    """When its spec or labels were last written; 0 if an earlier release wrote them."""
+    edited_by: Caller | None = attrs.field(default=None, metadata=since(5))
+    """The origin of that write."""
 
 
 @value

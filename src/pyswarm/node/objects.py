@@ -119,7 +119,8 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     version = request.class_version or 1
     spec = ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels, version)
     spec = _admitted_spec(tx, spec, None, context)
-    resource = Resource(free_id(tx, "resource", context.rng), spec, generation=1)
+    id = free_id(tx, "resource", context.rng)
+    resource = Resource(id, spec, generation=1, edited_at=tx.now, edited_by=tx.caller)
     return tx.create(resource, Reason("create-object", (spec.name,)))
 
 
@@ -148,7 +149,10 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     if spec == current.spec:
         return current
     because = Reason("update-object", (spec.name,))
-    return tx.change(current, because, spec=spec, generation=current.generation + 1)
+    generation = current.generation + 1
+    return tx.change(
+        current, because, spec=spec, generation=generation, edited_at=tx.now, edited_by=tx.caller
+    )
 
 
 def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> None:

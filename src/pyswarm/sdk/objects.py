@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Literal, TypeVar, cast
 
+import attrs
+
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -25,6 +27,7 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.machine import Caller
 from pyswarm.model import Resource
 from pyswarm.model.labels import LabelFilter, Labels, label_matcher
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
@@ -109,6 +112,20 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self._resource.created_at
 
     @property
+    def updated_at(self) -> float:
+        """When the spec or labels were last written, in seconds since the epoch. If an earlier
+        release updated them, this is the time of the last change of any kind."""
+        resource = self._resource
+        if resource.edited_at:
+            return resource.edited_at
+        return resource.updated_at if resource.generation > 1 else resource.created_at
+
+    @property
+    def updated_by(self) -> Caller | None:
+        """Who last wrote the spec or labels; None if an earlier release stored that write."""
+        return self._resource.edited_by
+
+    @property
     def version(self) -> int:
         """The log index of the object's last change, including changes of its status."""
         return self._resource.version
@@ -164,6 +181,8 @@ class ObjectHandle(ApiObject, Generic[S]):
             "error": self.error,
             "running_since": self.running_since,
             "created_at": self.created_at,
+            "updated_at": self.updated_at,
+            "updated_by": None if self.updated_by is None else _caller_json(self.updated_by),
             "version": self.version,
             "generation": self.generation,
             "observed_generation": self.observed_generation,
@@ -201,7 +220,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
                 form = self._codec.write(self.spec, stored, self.name)
         labels = self.labels if labels is None else labels
-        version = _version_argument(self._backend, form.version, stored.version)
+        version = version_argument(self._backend, form.version, stored.version)
         return self.id, self.generation, form.payload, labels, *version
 
     @local
@@ -289,7 +308,7 @@ class Objects(ApiObject, Generic[S]):
     def _creation(self, name: str, spec: S, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
         """Return the arguments of the request that creates an object."""
         name, payload = checked_name(name), self._codec.encode(spec)
-        version = _version_argument(self._backend, self._codec.written_version)
+        version = version_argument(self._backend, self._codec.written_version)
         return self.kind, name, payload, dict(labels or {}), *version
 
     def hold(
@@ -395,7 +414,11 @@ APPLY_ATTEMPTS = 1000
 succeeds in each round."""
 
 
-def _version_argument(backend: Backend, version: int, stored_version: int = 1) -> tuple[int, ...]:
+def _caller_json(caller: Caller) -> dict[str, Json]:
+    return {**attrs.asdict(caller), "organizations": [*caller.organizations]}
+
+
+def version_argument(backend: Backend, version: int, stored_version: int = 1) -> tuple[int, ...]:
     """Return the last argument of a write. It is left out for version 1, which earlier releases of
     pyswarm can store."""
     if version == stored_version == 1:

@@ -1,0 +1,176 @@
+"""``pyswarm object`` and ``pyswarm objects``: the objects that applications have stored."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Any, BinaryIO
+
+import attrs
+import click
+
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.formatting import FORMAT, chosen_template, go_fields
+from pyswarm.cli.names import remove_each
+from pyswarm.cli.output import (
+    JSON,
+    PRETTY,
+    format_time,
+    print_inspected,
+    print_objects,
+    print_result,
+    print_rows,
+)
+from pyswarm.machine import Caller
+
+
+@attrs.frozen
+class _AnySpec:
+    """Stands in for an application's class; ``to_dict`` returns the stored spec regardless."""
+
+
+@click.command()
+@click.argument("kind", required=False)
+@click.argument("name", required=False)
+@PRETTY
+@FORMAT
+@STALE
+@CONTROL
+@JSON
+def objects(
+    kind: str | None, name: str | None, pretty: bool, stale: bool, control: str, as_json: bool
+) -> None:
+    """List the objects that applications have stored, or print one.
+
+    Without KIND, the objects of all kinds are listed. `pyswarm object` can also change them.
+    """
+    if kind and name:
+        _print_one(control, kind, name, pretty=pretty, stale=stale)
+    else:
+        _print_all(control, kind, pretty=pretty, stale=stale)
+
+
+def _print_one(control: str, kind: str, name: str, *, pretty: bool, stale: bool) -> None:
+    with connected(control) as cluster:
+        row = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale).to_dict()
+    if chosen_template() is None:
+        print_objects(row, pretty=pretty)
+    else:
+        print_inspected([row], go_fields, pretty=pretty)
+
+
+def _print_all(control: str, kind: str | None, *columns: Any, pretty: bool, stale: bool) -> None:
+    with connected(control) as cluster:
+        stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
+        kinds = [kind] if kind else cluster.object_kinds(**stale_option)
+        rows = [
+            obj.to_dict()
+            for each_kind in kinds
+            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale)
+        ]
+
+    def status(row: dict[str, Any]) -> str:
+        if row["error"] or row["pending_delete"]:
+            return f"error: {row['error']}" if row["error"] else "being removed"
+        return json.dumps(row["status"], ensure_ascii=False) if row["status"] else ""
+
+    if pretty:
+        print_inspected(rows, go_fields, pretty=True)
+    else:
+        print_rows(
+            rows,
+            *("kind", "name", "generation", status, "labels", *columns),
+            extra_template_fields=lambda row: {
+                "spec": json.dumps(row["spec"], ensure_ascii=False),
+                "status": status(row),
+            },
+        )
+
+
+@click.group("object")
+@ON
+def object_group() -> None:
+    """List, print, apply and remove the objects of applications."""
+
+
+@object_group.command()
+@click.argument("kind", required=False)
+@FORMAT
+@STALE
+@CONTROL
+@JSON
+def ls(kind: str | None, stale: bool, control: str, as_json: bool) -> None:
+    """List the objects of KIND, or of all kinds."""
+
+    def updated(row: dict[str, Any]) -> str:
+        who = f" by {Caller(**row['updated_by'])}" if row["updated_by"] else ""
+        return format_time(row["updated_at"]) + who
+
+    _print_all(control, kind, updated, pretty=False, stale=stale)
+
+
+@object_group.command()
+@click.argument("kind")
+@click.argument("name")
+@PRETTY
+@FORMAT
+@STALE
+@CONTROL
+@JSON
+def get(kind: str, name: str, pretty: bool, stale: bool, control: str, as_json: bool) -> None:
+    """Print an object, in the form that `apply` reads."""
+    _print_one(control, kind, name, pretty=pretty, stale=stale)
+
+
+@object_group.command()
+@click.option(
+    "-f",
+    "--file",
+    "files",
+    type=click.File("rb"),
+    multiple=True,
+    required=True,
+    help="A JSON or YAML file, or `-` for standard input (repeatable).",
+)
+@CONTROL
+@JSON
+def apply(files: tuple[BinaryIO, ...], control: str, as_json: bool) -> None:
+    """Create or replace the objects of a file, all or none.
+
+    Each object has `kind`, `name` and `spec`, and optionally `labels` and `class_version`, which
+    are otherwise kept. A file has one object, a list, or several YAML documents. This command does
+    not know the application's classes, so only admission functions can check a spec.
+    """
+    from pyswarm.sdk.object_files import apply_objects, parse_objects
+    from pyswarm.sdk.sync import to_async
+
+    documents = [
+        document
+        for file in files
+        for document in parse_objects(file.read(), getattr(file, "name", "<stdin>"))
+    ]
+    with connected(control, write=True) as cluster:
+        cluster.objects(_AnySpec, kind=documents[0].kind)  # this refuses a Docker swarm
+        backend = to_async(cluster)._backend
+        results = backend.loop.call(partial(apply_objects, backend, documents))
+    rows = [
+        {"kind": document.kind, "name": document.name, "result": result}
+        for document, result in zip(documents, results, strict=True)
+    ]
+    print_result(rows, *("{kind} {name}: {result}".format(**row) for row in rows))
+
+
+@object_group.command()
+@click.argument("kind")
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@click.option("--force", is_flag=True, help="Do not wait for the controller's finalizer.")
+@CONTROL
+@JSON
+def rm(kind: str, names: tuple[str, ...], force: bool, control: str, as_json: bool) -> None:
+    """Remove objects, and everything that they own.
+
+    If their controller has a finalizer, they stay listed as being removed until it has succeeded.
+    """
+    with connected(control, write=True) as cluster:
+        collection = cluster.objects(_AnySpec, kind=kind)
+        remove_each(names, lambda name: collection.get(name).remove(force=force))

@@ -1,0 +1,134 @@
+"""Reads objects from JSON or YAML files, and writes them without the application's classes.
+
+A file has the form in which ``ObjectHandle.to_dict`` returns objects, so an object can be printed,
+edited and applied again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.document import Place, ScalarNode, read_documents
+from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence
+from pyswarm.model import Resource
+from pyswarm.model.converters import dumps
+from pyswarm.model.object_codec import TYPES_KEY, plain_json
+from pyswarm.model.value import INT_MAX
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.handles import retry_on_conflict
+from pyswarm.sdk.object_requests import ObjectRequests
+from pyswarm.sdk.objects import APPLY_ATTEMPTS, checked_name, version_argument
+from pyswarm.sdk.transactions import TransactionRequests, Write
+
+OUTPUT_FIELDS = (
+    *("id", "status", "error", "running_since", "created_at", "updated_at", "updated_by"),
+    *("version", "generation", "observed_generation", "pending_delete", "owner"),
+)
+"""The fields that the swarm sets. A file may have them, but they are not written."""
+
+
+@attrs.frozen
+class ObjectDocument:
+    """One object of a file. Without ``labels`` or ``class_version``, the stored ones are kept."""
+
+    kind: str
+    name: str
+    spec: Mapping[str, Any]
+    labels: Mapping[str, str] | None = None
+    class_version: int | None = None
+
+
+def parse_objects(text: bytes, file: str) -> list[ObjectDocument]:
+    """Return the objects of a file, which may have several documents, each an object or a list of
+    objects. Raises ``InvalidArgument``."""
+    places: list[Place] = []
+    for node in read_documents(text, file):
+        place = Place(node, file)
+        places += place.items() if isinstance(node, list) else [place]
+    if not places:
+        raise InvalidArgument(f"{file} has no objects", hint="give kind, name and spec for each")
+    return [_document(place) for place in places]
+
+
+def _document(place: Place) -> ObjectDocument:
+    readers = {
+        "kind": lambda at: at.parse(_checked_kind),
+        "name": lambda at: at.parse(lambda _: checked_name(at.text())),
+        "spec": _spec,
+        "labels": Place.labels,
+        "class_version": _class_version,
+    }
+    fields: dict[str, Any] = place.fields(readers | dict.fromkeys(OUTPUT_FIELDS, lambda _: None))
+    if missing := [name for name in ("kind", "name", "spec") if name not in fields]:
+        raise place.refuse(f"the object has no {missing[0]}", "give kind, name and spec for each")
+    return ObjectDocument(**{name: fields[name] for name in readers if name in fields})
+
+
+def _checked_kind(kind: Any) -> str:
+    core.check_kind(kind)
+    return str(kind)
+
+
+def _class_version(place: Place) -> int:
+    if not (version := place.number(INT_MAX)):
+        raise place.wrong("a positive integer")
+    return version
+
+
+def _spec(place: Place) -> dict[str, Any]:
+    if TYPES_KEY in place.pairs():
+        raise place.refuse(f"the key {TYPES_KEY} is reserved", "leave it out")
+    spec: dict[str, Any] = _json_data(place.value)
+    return spec
+
+
+def _json_data(node: Any) -> Any:
+    if isinstance(node, ScalarNode):
+        return node.value
+    if isinstance(node, list):
+        return [_json_data(item) for item in node]
+    return {str(key): _json_data(item) for key, item in node.items()}
+
+
+async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -> list[str]:
+    """Create or replace the objects in one transaction. Return ``"created"``, ``"updated"`` or
+    ``"unchanged"`` for each."""
+    seen: set[tuple[str, str]] = set()
+    for document in documents:
+        if (key := (document.kind, document.name.lower())) in seen:
+            raise InvalidArgument(
+                f"{document.kind} {document.name} is given twice", hint="remove one of the two"
+            )
+        seen.add(key)
+
+    async def attempt() -> list[str]:
+        find = ObjectRequests(backend)._find
+        writes = [_write(backend, one, await find(one.kind, one.name)) for one in documents]
+        if any(writes):
+            await TransactionRequests(backend)._commit([write for write in writes if write])
+        return [f"{write[0]}d" if write else "unchanged" for write in writes]
+
+    return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
+
+
+def _write(backend: Backend, document: ObjectDocument, stored: Resource | None) -> Write:
+    """Return the change that makes ``stored`` equal to ``document``; () if there is none."""
+    payload = dumps(document.spec).encode()
+    if stored is None:
+        version = version_argument(backend, document.class_version or 1)
+        labels = dict(document.labels or {})
+        return "create", "object", document.kind, document.name, payload, labels, *version
+    current = stored.spec
+    if payload == dumps(plain_json(current.payload)).encode():
+        payload = current.payload  # this keeps its type tags
+    labels = dict(current.labels if document.labels is None else document.labels)
+    wanted = document.class_version or current.class_version
+    is_same = (payload, labels, wanted) == (current.payload, current.labels, current.class_version)
+    if is_same and not stored.pending_delete:
+        return ()
+    version = version_argument(backend, wanted, current.class_version)
+    return "update", "object", stored.id, stored.generation, payload, labels, *version

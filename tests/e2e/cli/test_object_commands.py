@@ -1,0 +1,95 @@
+"""``pyswarm object``, on the socket of an application's node."""
+
+import json
+from dataclasses import dataclass, field
+
+import pytest
+from click.testing import CliRunner
+
+from pyswarm import InvalidArgument, admit
+from pyswarm.blocking import Cluster
+from pyswarm.cli.commands import pyswarm
+
+FILE = """\
+kind: Database
+name: orders
+labels: {team: shop}
+spec: {size_gb: 10, version: "16", zones: [a, b]}
+---
+- {kind: Database, name: billing, spec: {size_gb: 1}}
+"""
+
+
+@dataclass
+class Database:
+    size_gb: int
+    version: str = ""
+    zones: list[str] = field(default_factory=list)
+
+
+def at_most_100(spec: Database, request) -> None:
+    if spec.size_gb > 100:
+        raise InvalidArgument("too large")
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    options = {"shared": True, "admission": [admit(Database, at_most_100)]}
+    with Cluster.open_or_init(tmp_path / "state", **options) as made:
+        yield made
+
+
+@pytest.fixture
+def run(cluster, tmp_path):
+    def command(*words, input=None, code=0):
+        line = ["--on", str(tmp_path / "state"), "object", *words]
+        result = CliRunner().invoke(pyswarm, line, input=input)
+        assert result.exit_code == code, result.output
+        return result.output
+
+    return command
+
+
+def test_objects_are_applied_printed_edited_and_removed(cluster, run):
+    databases = cluster.objects(Database)
+    assert run("apply", "-f", "-", input=FILE.encode("utf-16")).count(": created") == 2
+    assert databases.get("orders").spec == Database(10, "16", ["a", "b"])
+    printed = json.loads(run("get", "Database", "orders"))
+    assert "unchanged" in run("apply", "-f", "-", input=json.dumps(printed))
+    printed["spec"]["size_gb"] = 20
+    del printed["labels"]
+    assert "updated" in run("apply", "-f", "-", input=json.dumps(printed))
+    orders = databases.get("orders")
+    assert (orders.spec.size_gb, orders.labels) == (20, {"team": "shop"})
+    assert "control-socket on" in run("ls")
+    run("rm", "Database", "orders", "billing")
+    assert databases.list() == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("size_gb: 1}", "size_gb: 101}", "too large"),
+        ("name: billing", "name: Orders", "given twice"),
+        ("name: billing, ", "", "has no name"),
+        ("labels:", "label:", "did you mean 'labels'"),
+        ("{size_gb: 1}", "[1]", "not a mapping"),
+    ],
+)
+def test_a_file_with_one_bad_object_changes_nothing(cluster, run, old, new, message):
+    assert message in run("apply", "-f", "-", input=FILE.replace(old, new), code=1)
+    assert cluster.objects(Database).list() == []
+
+
+def test_only_a_write_of_the_spec_or_labels_counts_as_an_update():
+    with Cluster.init() as cluster:
+        orders = cluster.objects(Database).create("orders", Database(1))
+        assert (orders.updated_at, orders.updated_by.via) == (orders.created_at, "python")
+        orders.update(labels={"team": "shop"})
+        updated_at = orders.updated_at
+        with cluster.controller(Database, lambda db, cluster: {"ok": True}):
+            for change in cluster.objects(Database).watch():
+                if change.status:
+                    break
+        assert change.updated_at == updated_at > orders.created_at
+        assert change.updated_by.node_id == cluster.node_id
