@@ -28,6 +28,7 @@ from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.invariants.state import Violation
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ipam.driver import IpamDriver
+from pyswarm.machine import Caller
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.labels import LabelFilter
@@ -965,6 +966,14 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """When the object was created, in seconds since the Unix epoch. Its age is
         ``cluster.now() - created_at``.
         """
+    @property
+    def updated_at(self) -> float:
+        """When the spec or labels were last written, in seconds since the epoch. If an earlier
+        release updated them, this is the time of the last change of any kind.
+        """
+    @property
+    def updated_by(self) -> Caller | None:
+        """Who last wrote the spec or labels; None if an earlier release stored that write."""
     @property
     def version(self) -> int:
         """The log index of the object's last change, including changes of its status."""
