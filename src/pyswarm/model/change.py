@@ -398,13 +398,13 @@ def _removed_entries(
     spec: ServiceSpec, option: ListOption, removals: list[tuple[str, list[Any]]]
 ) -> dict[Any, None]:
     """Return the entries to remove, after checking that each removal names some."""
-    seen: set[str] = set()
+    described: set[str] = set()
     for description, entries in removals:
         if not entries:
             raise NotFound(f"service {spec.name} has no {option.what} {description}")
-        if description in seen:
+        if description in described:
             raise InvalidArgument(f"{option.what} {description} is removed twice")
-        seen.add(description)
+        described.add(description)
     return dict.fromkeys(entry for _, entries in removals for entry in entries)
 
 
