@@ -1,0 +1,75 @@
+"""One mistake for each rule by which a swarm keeps one history despite disks, clocks and names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from planted.table import Patch, planted
+from pyswarm.node import divergence, peer_watch
+from pyswarm.node.clock import ClusterClock
+from pyswarm.node.formation import PeerState
+from pyswarm.node.locks import LockTimers
+from pyswarm.node.voters import StallDetector
+from pyswarm.raft import starts
+
+
+@planted("combined", seed=2, finds="refusals last")
+def forgets_that_its_disk_was_refused(patch: Patch) -> None:
+    """An old disk is refused in memory only, and each start announces a higher number."""
+    report, announce = starts.report_lost_disks, starts.announce_to
+
+    def forgetful(s: Any, ready: Any) -> Any:
+        ready = report(s, ready)
+        return attrs.evolve(ready, hard_state=None) if s.has_outdated_disk else ready
+
+    patch.setattr(starts, "report_lost_disks", forgetful)
+    patch.setattr(starts, "announce_to", lambda s, peer, **_: announce(s, peer, may_advance=True))
+
+
+@planted("combined", finds="different states are noticed")
+def never_compares_states(patch: Patch) -> None:
+    """The leader reaches no verdict on the digests."""
+    patch.setattr(divergence, "verdict_of", lambda digests, configuration, is_final: "")
+
+
+@planted("combined", seed=1, finds="two swarms")
+def looks_at_its_peers_only_while_it_starts(patch: Patch) -> None:
+    """A running replica ignores the peers of another swarm."""
+    patch.setattr(peer_watch.PeerWatch, "note", lambda self, own, peer, now: None)
+
+
+@planted("combined", seed=4, finds="data never yields")
+def gives_up_a_swarm_with_data(patch: Patch) -> None:
+    """The smaller swarm yields, whatever it has stored."""
+
+    def is_larger(self: PeerState, other: PeerState) -> bool:
+        return other.swarm_id not in ("", self.swarm_id) and self.managers > other.managers
+
+    patch.setattr(PeerState, "outranks", is_larger)
+
+
+@planted("combined", seed=11, finds="calls apply once")
+def jumps_to_the_wall_clock_of_a_new_leader(patch: Patch) -> None:
+    """Every stored deadline passes at once if the new leader's clock is ahead."""
+    lead = ClusterClock.lead
+
+    def trusting(self: ClusterClock, store: Any, term: int, now: float) -> None:
+        lead(self, store, term, now)
+        self.skip(max(self.wall(self.at(now)) - self.at(now), 0.0))
+
+    patch.setattr(ClusterClock, "lead", trusting)
+
+
+@planted("combined", seed=31, finds="only working replicas vote")
+def counts_a_full_disk_as_working(patch: Patch) -> None:
+    """A voter keeps its vote for as long as it answers."""
+    patch.setattr(StallDetector, "stalled", lambda self, status, now: [])
+
+
+@planted("combined", seed=6, finds="leases expire")
+def restarts_every_lease_with_its_manager(patch: Patch) -> None:
+    """A leader that has been restarted gives each lease a full ``ttl`` from its own start."""
+    sync = LockTimers.sync_with_store
+    patch.setattr(LockTimers, "sync_with_store", lambda self, view, now, *_: sync(self, view, now))

@@ -1,0 +1,37 @@
+"""All features in one swarm, under every kind of fault. The campaign is ``pyswarm simulate``."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from pyswarm.sim import Simulation
+
+DISASTERS = (
+    *("old disks", "disks filled", "stray swarms", "damaged states", "forced recoveries"),
+    *("supervised restarts", "disks set aside", "clock jumps", "crashes", "partitions"),
+)
+
+
+def play(seed: int, seconds: float = 30.0) -> Simulation:
+    simulation = Simulation(seed, workload="combined")
+    replay = f"pyswarm simulate --first {seed} --seeds 1 --seconds {seconds:g}"
+    assert not simulation.run(seconds).violations, replay
+    return simulation
+
+
+@pytest.mark.seeds("seed", range(1, 4))
+def test_combined_histories_have_no_violations(seed: int) -> None:
+    play(seed, 20.0)
+
+
+@pytest.mark.long
+def test_combined_histories_use_every_part_and_survive_every_disaster() -> None:
+    faults, requests = Counter(), Counter()
+    for seed in (0, *range(4, 12)):
+        simulation = play(seed)
+        faults.update(simulation.counts)
+        requests.update({name: part.asked for name, part in simulation.workload.parts.items()})
+    assert [kind for kind in DISASTERS if not faults[kind]] == []
+    assert [name for name, count in requests.items() if not count] == ["platform"]
