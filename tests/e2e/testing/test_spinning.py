@@ -82,6 +82,22 @@ def test_the_clock_waits_for_anyio_threads_whose_results_keep_their_order():
     run_in_virtual_loop(test)
 
 
+def test_time_passes_while_an_anyio_thread_waits_for_a_call():
+    anyio = pytest.importorskip("anyio")
+
+    async def test():
+        async with LocalSwarm(1, 0, virtual_time=True, seed=1) as swarm:
+            cluster = await swarm.leader()
+
+            def handler():
+                anyio.from_thread.run(asyncio.sleep, 60)
+                return anyio.from_thread.run(cluster.secrets.create, "key", "value").name
+
+            return await anyio.to_thread.run_sync(handler)
+
+    assert run_in_virtual_loop(test) == "key"
+
+
 async def poll_until_locked(library, start):
     async with LocalSwarm(virtual_time=True, seed=1) as swarm:
         cluster, tokens = await swarm.leader(), []

@@ -7,8 +7,10 @@ a spinning task, and its threads are refused like any others.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 import threading
+from concurrent.futures import Future
 
 
 def is_repeated_cancellation(handle: asyncio.Handle) -> bool:
@@ -25,9 +27,19 @@ def is_busy_worker(thread: threading.Thread, loop: asyncio.AbstractEventLoop) ->
     )
 
 
-def first_busy_worker(loop: asyncio.AbstractEventLoop) -> threading.Thread | None:
-    """Return the oldest such thread whose result is still wanted."""
+def busy_workers(loop: asyncio.AbstractEventLoop) -> list[threading.Thread]:
+    """Return the threads of that kind whose results are still wanted, the oldest first."""
     if "anyio" not in sys.modules:
-        return None
+        return []
     wanted = (thread for thread in threading.enumerate() if not getattr(thread, "stopping", True))
-    return next((thread for thread in wanted if is_busy_worker(thread, loop)), None)
+    return [thread for thread in wanted if is_busy_worker(thread, loop)]
+
+
+def awaited_future(handle: asyncio.Handle) -> Future[object] | None:
+    """Return the future for which a thread waits, if the callback is from ``from_thread.run``."""
+    callback = getattr(handle, "_callback", None)
+    if not inspect.isfunction(callback):
+        return None
+    names = inspect.getclosurevars(callback).nonlocals
+    is_from_anyio = getattr(names.get("coro"), "__name__", "") == "task_wrapper"
+    return names.get("future") if is_from_anyio else None

@@ -34,7 +34,8 @@ from pyswarm.ioutil.determinism import (
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
 from pyswarm.testing.virtual.anyio_support import (
-    first_busy_worker,
+    awaited_future,
+    busy_workers,
     is_busy_worker,
     is_repeated_cancellation,
 )
@@ -116,6 +117,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         self._only_anyio_ran = False
         self._from_anyio: dict[threading.Thread, SimpleQueue[asyncio.Handle]] = {}
         """The callbacks of anyio's threads, which are held back like the results of ``_jobs``."""
+        self._awaited: dict[threading.Thread, futures.Future[object] | None] = {}
+        """The task for which each of these threads last waited. The clock runs meanwhile."""
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
 
@@ -212,7 +215,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         if self._jobs:
             self._finish_job()
             return
-        if (worker := first_busy_worker(self)) is not None and self._hear_from(worker):
+        if any(map(self._hear_from, busy_workers(self))):
             return
         if self._guest is not None and self._guest.advance(limit):
             self._now = self._guest.now
@@ -339,12 +342,16 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
 
     def _hear_from(self, worker: threading.Thread) -> bool:
         """Wait for the next callback of one of anyio's threads; return whether it came."""
+        if (awaited := self._awaited.get(worker)) is not None and not awaited.done():
+            return False
         callbacks = self._from_anyio.setdefault(worker, SimpleQueue())
         try:
-            self._ready.append(callbacks.get(timeout=THREAD_WAIT_S))
+            handle = callbacks.get(timeout=THREAD_WAIT_S)
         except Empty:
             self._fail(_slow_thread_error())
             return False
+        self._awaited[worker] = awaited_future(handle)
+        self._ready.append(handle)
         return True
 
     def call_soon_threadsafe(
