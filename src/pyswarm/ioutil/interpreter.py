@@ -35,6 +35,7 @@ _FLAGS = {
     "ignore_environment": "-E",
     "no_user_site": "-s",
     "no_site": "-S",
+    "safe_path": "-P",
     "dont_write_bytecode": "-B",
     "bytes_warning": "-b",
     "optimize": "-O",
@@ -70,7 +71,7 @@ class Interpreter:
 
     def application_command(self, program: str, *arguments: str) -> list[str]:
         """Return the command for a program that runs the application's code."""
-        return [self.path, *(_own_flags() if self.is_own else ()), "-P", "-c", program, *arguments]
+        return [self.path, *(_own_flags() if self.is_own else ()), "-c", program, *arguments]
 
     def import_path_code(self, path: Iterable[str]) -> str:
         """Return code that gives a new process the import path ``path`` of this one.
@@ -81,7 +82,7 @@ class Interpreter:
         if self.is_own:
             return f"import sys; sys.path[:] = {list(path)!a}"
         added = [] if _is_frozen() else [entry for entry in path if not _is_library(entry)]
-        return f"import sys; sys.path += {added!a}"
+        return f"import sys; sys.path[:] = [*filter(None, sys.path), *{added!a}]"
 
     def leading_path(self) -> list[str]:
         """Return the import path's entries before the standard library. Only these keep their place
@@ -91,6 +92,17 @@ class Interpreter:
 
 
 def checked_python(python: object) -> str | None:
+    """Return :func:`python_path`, and raise ``InvalidArgument`` unless it is a program."""
+    path = python_path(python)
+    if path is not None and shutil.which(path) is None:
+        raise InvalidArgument(
+            f"python must name an interpreter, but {path} is not an executable file",
+            hint="pass the path of a Python, or leave it out to use the one of this process",
+        )
+    return path
+
+
+def python_path(python: object) -> str | None:
     """Return the value of the keyword ``python`` as an absolute path, or as a bare name that is
     looked up in ``PATH``. Raises ``InvalidArgument``."""
     if python is None or python == "":

@@ -480,6 +480,8 @@ def _decode_reply(name: str, function: core.values.Function, result: CompletedRu
         packed = extract_reply(result.stdout)
         if result.exit_code or not packed:
             reason, stderr_tail = result.error or "exit code 0", result.stderr[-ERROR_CHARACTERS:]
+            if "No module named 'pyswarm'" in stderr_tail:
+                reason += "; install pyswarm for the Python that runs the function"
             raise RemoteError.of(
                 f"{context} ended without a result: {reason}", traceback=stderr_tail
             )

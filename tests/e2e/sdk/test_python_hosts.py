@@ -17,7 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from pyswarm import Cluster, FailedPrecondition, InvalidArgument
+from pyswarm import Cluster, InvalidArgument
 from pyswarm.executors import CallableExecutor
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from swarms import WAIT_S, free_ports
@@ -189,7 +189,7 @@ with Cluster.init(own_process={own_process}) as cluster:
     command = (sys.executable, "-I", "-B", "-X", "utf8", "-c", program)
     (flags, path, _), there = output_of(*command, cwd=tmp_path, env=env)
     assert there[0] == flags and there[2] is None
-    assert there[1][1:] == [str(tmp_path / entry) for entry in path]  # after the task's directory
+    assert there[1][:-1] == [str(tmp_path / entry) for entry in path]  # then the task's directory
 
 
 @pytest.mark.long
@@ -249,9 +249,12 @@ def test_pid_one_gets_no_zombies_and_keeps_its_own_children(killed):
     assert output_of(*alone, sys.executable, "-c", AS_INIT, killed) == 7
 
 
-async def test_an_interpreter_that_cannot_be_used_is_refused(tmp_path):
-    with pytest.raises(FailedPrecondition, match="none cannot be started"):
-        async with Cluster.init(own_process=True, python=tmp_path / "none"):
-            pass
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_missing_interpreter_is_refused_at_once(tmp_path, own_process):
+    with pytest.raises(InvalidArgument, match="none is not an executable file"):
+        Cluster.init(own_process=own_process, python=tmp_path / "none")
+
+
+def test_python_is_refused_where_it_has_no_effect():
     with pytest.raises(InvalidArgument, match="python applies only to"):
         Cluster.init(executor=CallableExecutor(), python=sys.executable)

@@ -66,7 +66,7 @@ from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.ioutil.interpreter import checked_python, find_interpreter
+from pyswarm.ioutil.interpreter import find_interpreter, python_path
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.process_table import descendants, usage_below
 from pyswarm.ioutil.recreatable import Recreatable
@@ -142,7 +142,7 @@ class ProcessExecutor(Recreatable):
         limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
         limits.sweep()
         self._tasks: dict[str, ProcessTask] = {}
-        self.python: str | None = checked_python(python)
+        self.python: str | None = python_path(python)
         """The interpreter that was named, or None for the one of this process."""
         self._preparer = Preparer(
             *(self._directories, self._images, limits, self.python),

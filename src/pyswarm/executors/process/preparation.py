@@ -233,11 +233,14 @@ def as_function(
     """Return the task and the command that start :mod:`pyswarm.runner` with these arguments.
 
     The function imports from the task's directory and ``PYTHONPATH``, and then as the node does.
+    Under ``-I`` and ``-P``, the directory comes last, so that its files hide no module.
     """
+    first, last = ([], [""]) if python.is_own and sys.flags.safe_path else ([""], [])
     own_path = [entry for entry in task.env.get("PYTHONPATH", "").split(os.pathsep) if entry]
     program = (
         f"{python.import_path_code(import_path())}; import os; "
-        f"sys.path[:0] = map(os.path.abspath, {['', *own_path]!a}); "
+        f"sys.path[:0] = map(os.path.abspath, {[*first, *own_path]!a}); "
+        f"sys.path += map(os.path.abspath, {last!a}); "
         "from pyswarm.runner.__main__ import main; sys.exit(main(*sys.argv[1:3]))"
     )
     env = python.environment(task.env)
