@@ -3,7 +3,7 @@ import os
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from fastapi import FastAPI
+from fastapi import FastAPI, Response
 
 from pyswarm import Cluster
 
@@ -20,14 +20,28 @@ async def report(lease):  # runs on one replica at a time
 
 @asynccontextmanager
 async def lifespan(app):
-    peers, key, addr = os.environ["PEERS"].split(","), os.environ["SECRET"], os.getenv("ADDR")
-    form = Cluster.form("state", peers=peers, managers=3, secret=key, listen_addr=addr, shared=True)
+    form = Cluster.form(
+        "state",
+        peers=os.environ["PEERS"].split(","),
+        managers=3,
+        secret=os.environ["SECRET"],
+        backup=os.getenv("BACKUP"),  # s3://company/app, or a directory that all replicas share
+        listen_addr=os.getenv("ADDR"),
+        shared=True,
+    )
     async with form as cluster, cluster.singleton("report", report):
-        app.state.settings = cluster.objects(Setting)
+        app.state.cluster, app.state.settings = cluster, cluster.objects(Setting)
         yield
 
 
 app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/ready")
+async def ready(response: Response) -> list[str]:
+    health = await app.state.cluster.health()
+    response.status_code = 200 if health.is_ready else 503
+    return [problem.code for problem in health.problems]
 
 
 @app.put("/settings/{name}")

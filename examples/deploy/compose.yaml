@@ -4,6 +4,10 @@
 #   docker stack deploy --compose-file compose.yaml app
 #
 # Other services on the network, such as a reverse proxy, reach the replicas at app:8000.
+#
+# After `docker compose down`, the replicas get new volumes and restore the backup, unless you
+# removed it with `--volumes`. A named volume exists on one host only. For a stack on several hosts,
+# set BACKUP to a URL such as s3://company/app, and add the store's credentials to `environment`.
 version: "3.8" # `docker stack deploy` needs it before Docker 23
 
 services:
@@ -14,10 +18,12 @@ services:
       dockerfile: examples/deploy/Dockerfile
     environment:
       PEERS: app
+      BACKUP: ${BACKUP:-/backup}
       SECRET: ${SECRET:?create one with pyswarm.new_secret()}
     volumes:
       - /data # anonymous, since replicas must not share a state directory
-    stop_grace_period: 30s
+      - backup:/backup
+    stop_grace_period: 60s # for open requests, the hand-over of the vote, and the last upload
     restart: unless-stopped
     healthcheck:
       test: ["CMD", "python", "/app/healthcheck.py"]
@@ -34,3 +40,6 @@ services:
       rollback_config:
         order: start-first
         parallelism: 1
+
+volumes:
+  backup:

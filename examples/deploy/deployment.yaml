@@ -1,7 +1,13 @@
-# Three replicas of replicated_app.py, without disks: the loss of two at once loses the data.
+# Three replicas of replicated_app.py, without disks. The backup keeps the data when all of them stop.
 #
 #   kubectl create secret generic app --from-literal=secret="$SECRET"
+#   kubectl create secret generic app-backup --from-literal=BACKUP=s3://company/app \
+#     --from-literal=AWS_REGION=… --from-literal=AWS_ACCESS_KEY_ID=… --from-literal=AWS_SECRET_ACCESS_KEY=…
 #   kubectl apply -f deployment.yaml
+#
+# If two replicas are lost at once, the third waits for a recovery:
+#
+#   kubectl exec deployment/app -- sh -c 'PYSWARM_SECRET=$SECRET pyswarm --on pyswarm://app-peers swarm recover'
 apiVersion: v1
 kind: Service
 metadata:
@@ -58,10 +64,13 @@ spec:
       labels:
         app: app
     spec:
-      terminationGracePeriodSeconds: 30
+      # Enough for preStop, open requests, the hand-over of the vote, and the last upload.
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -73,6 +82,13 @@ spec:
         - name: app
           image: replicated-app # see Dockerfile
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+          envFrom:
+            - secretRef:
+                name: app-backup
           env:
             - name: PEERS
               value: app-peers
@@ -86,11 +102,13 @@ spec:
               containerPort: 8000
             - name: swarm
               containerPort: 2377
-          # uvicorn listens once the replica has a copy of the state. There is no liveness probe,
-          # because restarting replicas that wait for a quorum does not bring it back.
+          # A replica is ready while it has a copy of the state and a leader. There is no liveness
+          # probe, because restarting replicas that wait for a quorum does not bring it back.
           readinessProbe:
-            tcpSocket:
+            httpGet:
+              path: /ready
               port: http
+            timeoutSeconds: 3
             periodSeconds: 2
           lifecycle:
             preStop:

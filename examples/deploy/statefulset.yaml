@@ -2,6 +2,8 @@
 #
 #   kubectl create secret generic app --from-literal=secret="$SECRET"
 #   kubectl apply -f statefulset.yaml
+#
+# For a backup as well, create the secret app-backup as in deployment.yaml.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,10 +57,13 @@ spec:
       labels:
         app: app
     spec:
-      terminationGracePeriodSeconds: 30
+      # Enough for preStop, open requests, the hand-over of the vote, and the last upload.
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
+        seccompProfile:
+          type: RuntimeDefault
         fsGroup: 1000
         fsGroupChangePolicy: OnRootMismatch # otherwise each start lets the group read the keys
       topologySpreadConstraints:
@@ -72,6 +77,14 @@ spec:
         - name: app
           image: replicated-app # see Dockerfile
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+          envFrom:
+            - secretRef:
+                name: app-backup
+                optional: true
           env:
             - name: PEERS
               value: app-peers
@@ -85,11 +98,13 @@ spec:
               containerPort: 8000
             - name: swarm
               containerPort: 2377
-          # uvicorn listens once the replica has a copy of the state. There is no liveness probe,
-          # because restarting replicas that wait for a quorum does not bring it back.
+          # A replica is ready while it has a copy of the state and a leader. There is no liveness
+          # probe, because restarting replicas that wait for a quorum does not bring it back.
           readinessProbe:
-            tcpSocket:
+            httpGet:
+              path: /ready
               port: http
+            timeoutSeconds: 3
             periodSeconds: 2
           lifecycle:
             preStop:

@@ -164,7 +164,7 @@ def test_no_request_fails_through_an_update_and_scaling_on_dockers_swarm_mode(st
 def test_compose_accepts_the_file(tmp_path):
     command = ("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--format=json")
     app = json.loads(run(*command, DOCKER_CONFIG=str(tmp_path)))["services"]["app"]
-    assert app["environment"] == {"PEERS": "app", "SECRET": SECRET}
+    assert app["environment"] == {"PEERS": "app", "BACKUP": "/backup", "SECRET": SECRET}
     assert Path(app["build"]["context"], app["build"]["dockerfile"]).is_file()
 
 
@@ -222,6 +222,7 @@ def kubectl(tmp_path):
 def test_a_kubernetes_api_server_accepts_the_manifests(kubectl):
     for kind in ("deployment", "statefulset"):
         kubectl("create", "namespace", kind)
+        kubectl("label", "namespace", kind, "pod-security.kubernetes.io/warn=restricted")
         options = ("--validate=strict", "--warnings-as-errors", f"--namespace={kind}")
         kubectl("apply", *options, "-f", DEPLOY / f"{kind}.yaml")
         pod = json.loads(kubectl("get", "-n", kind, kind, "app", "-ojson"))["spec"]["template"]

@@ -111,7 +111,7 @@ def deployment(tmp_path: Path) -> Iterator[Deployment]:
 
 
 def test_the_example_is_short() -> None:
-    assert len(EXAMPLE.read_text().splitlines()) <= 40
+    assert len(EXAMPLE.read_text().splitlines()) <= 55
 
 
 @pytest.mark.long
