@@ -166,11 +166,13 @@ class ReplicaSet:
         check_member(own, survey)
         return ""
 
-    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+    def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
         if halt.error is not None and halt.error.message == INIT_UNFINISHED:
             self._world.wipe(host)  # it crashed while it was founding the swarm
             return
         self.halted(host, halt)
+        if machine.disk_refusal and machine.manager is None:
+            _store_refusal(host, machine.disk_refusal)  # the real process keeps it in memory
         if halt.reason != "stopped":
             self._world.noted("supervised restarts", f"{host.name}: {halt.error or halt.reason}")
             self._world.at(SUPERVISOR_S, partial(self.restart, host))
@@ -242,8 +244,6 @@ class ReplicaSet:
         watch.problem = foreign_problem(own, watch.peers.foreign_peers(own, now))
         if credentials is not None and has_missed_rotation(machine, credentials.anchors, survey):
             self._world.send_input(host, RefuseDisk(OUTDATED))
-            if machine.manager is None and not host.is_up:
-                _store_refusal(host, OUTDATED)  # the real process remembers this in memory
         elif (successor := watch.peers.successor(own, now)) is not None:
             self._successors[host.name] = [successor.addr]
             self._world.send_input(host, RefuseDisk(STRAY))

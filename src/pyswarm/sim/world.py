@@ -150,7 +150,7 @@ class World:
         """The certificate that a host reports."""
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
-        self.halted: Callable[[SimulatedHost, Halted], None] = lambda host, effect: None
+        self.halted: Callable[[SimulatedHost, NodeMachine, Halted], None] = lambda *_: None
         """Called after a node has halted by itself, or because it was asked to stop."""
         self.recovered: Callable[[SimulatedHost, int], None] = lambda host, version: None
         """Called after a forced recovery, with its host and the last version that must survive."""
@@ -566,11 +566,12 @@ class World:
             case DropLog():
                 host.disk.drop_log()
             case Halted():
-                host.machine = host.executor = None
+                machine, host.machine, host.executor = host.machine, None, None
+                assert machine is not None
                 host.disk.close()
                 host.life += 1
                 host.wake_at = None
-                self.halted(host, effect)
+                self.halted(host, machine, effect)
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 

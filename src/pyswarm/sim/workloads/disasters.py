@@ -142,15 +142,14 @@ class DisasterWorkload(ReplicaWorkload):
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
         if host.node_id == self._suspect and halt.error is not None:
             self._is_refused = True
-        elif not host.is_stray and not self._has_missed_rotation(host):
+        elif not host.is_stray and not self._was_removed(host):
             super()._on_halt(host, halt)
 
-    def _has_missed_rotation(self, host: SimulatedHost) -> bool:
-        """Return whether the swarm has removed a replica, and has since replaced its root."""
-        store, credentials = newest_store(self._world), host.disk.credentials
-        if store is None or credentials is None or store.node(host.node_id) is not None:
-            return False
-        return store.swarm.root_ca.cert not in credentials.certificate.roots
+    def _was_removed(self, host: SimulatedHost) -> bool:
+        """Return whether the swarm has removed a replica as dead. If it no longer accepts the
+        replica's certificate either, the replica has to halt and join as a new node."""
+        store = newest_store(self._world)
+        return store is not None and store.node(host.node_id) is None
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if type(effect) is not SendTo:
