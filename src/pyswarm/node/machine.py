@@ -91,6 +91,7 @@ from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, Shutdown, stop_request
 from pyswarm.raft import HardState, Message
+from pyswarm.raft.starts import OUTDATED
 from pyswarm.store import Store
 from pyswarm.store.transaction import CALLERS_FORMAT
 
@@ -233,8 +234,7 @@ class NodeMachine:
                 if self.manager is not None:
                     self.manager.replica.refuse_disk(reason)
                 else:
-                    self._refusal = reason
-                    self._halt("failed", FailedPrecondition(NOT_TRUSTED))
+                    self._refuse_without_log(reason)
             case Supersede(reason):
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.supersede(reason)
@@ -319,6 +319,8 @@ class NodeMachine:
                 if identity.is_manager and self._is_removed(message):
                     self._halt_reason = "removed"
                     self._stop()
+                elif identity.is_manager and self._is_never_readmitted(message):
+                    self._refuse_without_log(OUTDATED)
                 # A refusal from a former manager is still accepted, but a refusal from any other
                 # worker is ignored.
                 if identity.is_manager or any(
@@ -338,6 +340,16 @@ class NodeMachine:
         if may_rejoin and refusal.code != REMOVED_CODE:
             return False  # the leader readmits an unknown replica when it opens its next session
         return self._removal.on_refused(refusal, self.agent.session_id, self._now)
+
+    def _is_never_readmitted(self, refusal: SessionRefused) -> bool:
+        """Return whether leaders keep refusing a replica as unknown. They readmit only one with a
+        manager's certificate, which it lacks if it was removed soon after its promotion."""
+        is_candidate = self.manager is None and replica_policy(self.config.description) is not None
+        return is_candidate and self._removal.on_refused(refusal, "", self._now)
+
+    def _refuse_without_log(self, reason: str) -> None:
+        self._refusal = reason
+        self._halt("failed", FailedPrecondition(NOT_TRUSTED))
 
     def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
         manager = self.manager

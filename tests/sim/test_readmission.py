@@ -1,0 +1,37 @@
+"""A replica that was removed as dead returns, even if its certificate is still a worker's."""
+
+from __future__ import annotations
+
+from pyswarm.env import Rng
+from pyswarm.model import Role
+from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.requests import UpdateNode
+from pyswarm.sim import Certificates, World
+from pyswarm.sim.certificates import first_root
+from pyswarm.sim.replica_set import ReplicaSet, is_ready
+from pyswarm.sim.workloads.services import node_update
+
+
+def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> None:
+    world = World(1)
+    replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(1, 1, True, remove_after_s=5.0), 0.0)
+    replicas.root = first_root("root")
+    Certificates(world, replicas.root)
+    leader = replicas.add()
+    assert world.run_until(lambda: is_ready(leader), 10)
+    host = replicas.add()
+    assert world.run_until(lambda: is_ready(host), 10)
+    store, node_id = leader.machine.store, host.node_id
+
+    def role_change(role: Role) -> UpdateNode:
+        return node_update(store.node(node_id), desired_role=role)
+
+    replicas._request_promotion = lambda host: None
+    world.request(leader, role_change(Role.WORKER), lambda *outcome: None)
+    assert world.run_until(lambda: host.disk.credentials.certificate.role is Role.WORKER, 10)
+    world.crash(host)
+    world.request(leader, role_change(Role.MANAGER), lambda *outcome: None)
+    assert world.run_until(lambda: store.node(node_id) is None, 30)
+
+    replicas.restart(host)
+    assert world.run_until(lambda: is_ready(host), 30)
