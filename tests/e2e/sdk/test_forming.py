@@ -254,6 +254,8 @@ async def test_each_misconfiguration_has_its_own_error(tmp_path: Path) -> None:
         assert type(await group.refusal(1, name="app")) is pyswarm.DuplicateIdentity
 
         await group.start(2, peers=[third])
+        for cluster in group.running.values():  # a swarm without data would yield
+            await cluster.configs.create("setting", b"kept")
         assert type(await group.refusal(1)) is pyswarm.ForeignPeer  # which of two swarms?
         await group.stop(2)
         error = await group.refusal(2, peers=[first, third])
