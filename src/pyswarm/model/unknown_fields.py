@@ -10,7 +10,7 @@ of its parts continues a stored part, the update is refused rather than guessed.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -73,6 +73,14 @@ class Part(NamedTuple):
         return Tagged(self.data.tag, content) if type(self.data) is Tagged else content
 
 
+class _Record(NamedTuple):
+    """One object in the data, with the path of an unknown field if it has one."""
+
+    likeness: object
+    """Its class and its identity, as far as they are known."""
+    unknown: str
+
+
 def with_preferred_keys(new: Part) -> Any:
     """Return the data of a part that replaces nothing."""
     if type(new.content) is dict:
@@ -83,9 +91,49 @@ def with_preferred_keys(new: Part) -> Any:
     return new.data
 
 
-def with_unknown(new: Part, stored: Any, known: Part, path: str = "") -> Any:
+def with_unknown(new: Part, stored: Any, known: Part) -> Any:
     """Return the data of ``new``, with everything that ``stored`` has and ``known`` lacks. Raises
     :class:`AmbiguousField`."""
+    merged = _merged(new, stored, known, "")
+    if any(unknown_paths(stored, known)):
+        _check_none_relocated([*_records(stored, known, "")], [*_records(merged, new, "")])
+    return merged
+
+
+def _check_none_relocated(before: list[_Record], after: list[_Record]) -> None:
+    """Refuse an update in which an object with unknown fields has gone from one place, and one
+    like it has appeared in another."""
+    change = Counter((record.likeness, bool(record.unknown)) for record in after)
+    change.subtract((record.likeness, bool(record.unknown)) for record in before)
+    for likeness, unknown in before:
+        if unknown and change[likeness, True] < 0 < change[likeness, False]:
+            raise AmbiguousField(unknown)
+
+
+def _records(stored: Any, known: Part, path: str) -> Iterator[_Record]:
+    """Yield the objects in ``stored``, at every depth."""
+    stored, content = untag(stored)[1], known.content
+    if type(stored) is type(content) is dict:
+        parts = _parts_by_key(known)
+        steps = {key: f"{path}.{untag(key)[1]}" for key in stored}
+        shape = type(known.value) if is_record(type(known.value)) else frozenset(content)
+        identity = next((_text(content[key]) for key in IDENTITY_FIELDS if key in content), "")
+        yield _Record(
+            (shape, identity), next((steps[key] for key in stored if key not in parts), "")
+        )
+        for key in filter(parts.__contains__, stored):
+            yield from _records(stored[key], parts[key], steps[key])
+    elif type(stored) is type(content) is list and len(stored) == len(content):
+        items = known.items()
+        for item, source in zip(items, _stored_positions(stored, items), strict=True):
+            yield from _records(stored[source], item, f"{path}[{source}]")
+
+
+def _parts_by_key(known: Part) -> dict[Any, Part]:
+    return {key: part for name, part in known.fields().items() for key in known.keys_of(name)}
+
+
+def _merged(new: Part, stored: Any, known: Part, path: str) -> Any:
     content = untag(stored)[1]
     if type(new.content) not in (dict, list):
         is_unchanged = new.data == known.data and type(new.content) is type(known.content)
@@ -129,7 +177,7 @@ def _merged_fields(new: Part, stored: dict[Any, Any], known: Part, path: str) ->
             source = max(
                 present, key=lambda key: len(present) == 1 or _covers(stored[key], old.data)
             )
-            content = with_unknown(part, stored[source], old, f"{path}.{untag(source)[1]}")
+            content = _merged(part, stored[source], old, f"{path}.{untag(source)[1]}")
         else:
             content = with_preferred_keys(part)
         merged |= dict.fromkeys(present or keys[:1], content)
@@ -172,7 +220,7 @@ def _merged_items(new: Part, stored: list[Any], known: Part, path: str) -> list[
     return [
         with_preferred_keys(item)
         if origin is None
-        else with_unknown(
+        else _merged(
             item, stored[sources[origin]], known_items[origin], f"{path}[{sources[origin]}]"
         )
         for item, origin in zip(new_items, origins, strict=True)
@@ -265,7 +313,7 @@ def unknown_paths(stored: Any, known: Part, path: str = "") -> Iterator[str]:
     """Yield the paths of the fields that ``stored`` has and ``known`` lacks."""
     stored = untag(stored)[1]
     if type(stored) is type(known.content) is dict:
-        parts = {key: part for name, part in known.fields().items() for key in known.keys_of(name)}
+        parts = _parts_by_key(known)
         for key, content in stored.items():
             step = f"{path}.{untag(key)[1]}"
             yield from unknown_paths(content, parts[key], step) if key in parts else [step]

@@ -64,6 +64,18 @@ def test_removing_one_of_two_items_that_look_equal_is_refused():
         store(team, OldTeam([OldUser("alice", "a")]))
 
 
+def test_an_item_that_moves_to_another_list_or_field_is_refused():
+    old, new = (
+        record("Team", users=list[cls], guests=list[cls], lead=(cls | None, None))
+        for cls in (OldUser, NewUser)
+    )
+    alice, carol = OldUser("alice", "changed"), OldUser("carol", "c")
+    for moved in old([], [alice]), old([], [], alice):
+        with pytest.raises(FailedPrecondition, match=r"\$\.users\[0\]\.is_admin"):
+            store(new([ALICE], []), moved)
+    assert read(new, store(new([ALICE], []), old([], [carol]))) == new([], [NewUser("carol", "c")])
+
+
 names = st.sampled_from("abcd")
 
 
