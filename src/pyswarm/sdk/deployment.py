@@ -32,7 +32,7 @@ from pyswarm.model.references import with_container
 from pyswarm.model.requests import Step, Together
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
-from pyswarm.node.rotations import current_version
+from pyswarm.node.rotations import by_name, current_version
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.node.stack_undo import inverse_steps
 from pyswarm.node.stacks import (
@@ -295,7 +295,7 @@ def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> 
 def _check_external(view: Reader, stack: Stack) -> None:
     for external in stack.external:
         kind, name = external.kind, external.name
-        if view.by_name(kind, name) or (kind == "network" and view.network(name)):
+        if by_name(view, kind, name) or (kind == "network" and view.network(name)):
             continue
         hint = f"create it first: the file calls this {kind} external"
         error = external.place.refuse(f"{kind} {name} is not in the swarm", hint)
