@@ -113,7 +113,7 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         # spec again would rerun a job, and lose the previous spec.
         return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
     if context.scope is not None:  # a controller or singleton, which would repeat it without end
-        check_not_rolled_back(service, spec, tx.now)
+        check_not_rolled_back(tx, service, spec)
     return _write_update(tx, service, spec, request, context)
 
 
@@ -292,7 +292,7 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     status = None
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
-        service = replace(service, rolled_back=rollback_record(service, status.message, tx.now))
+        service = replace(service, rolled_back=rollback_record(tx, service, status.message))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
     return _write_spec(tx, service, spec, spec_version, status, reason, version, context)

@@ -606,7 +606,7 @@ def _roll_back(
         previous_spec=None,
         previous_spec_version=0,
         update_status=status,
-        rolled_back=rollback_record(service, status.message, tx.now),
+        rolled_back=rollback_record(tx, service, status.message),
     )
     tx.update(rolled_back, because("update-rolled-back", task_id))
     return ""

@@ -112,6 +112,23 @@ async def test_a_rotation_lasts_under_a_controller_and_keeps_the_owner(reconcile
         assert await cluster.secrets.list() == []
 
 
+async def test_a_rotation_does_not_restart_a_spec_that_was_rolled_back():
+    async def reconcile(app, cluster):
+        options = {"secrets": ["key"], "replicas": 3, "update_failure_action": "rollback"}
+        await cluster.services.apply("web", image=app.spec.image, update_delay=4, **options)
+
+    async with one_node() as (swarm, cluster), cluster.controller(App, reconcile):
+        await cluster.secrets.create("key", "first")
+        app = await cluster.objects(App).create("web", App())
+        await swarm.advance(10)
+        await app.update(App("bad"))
+        await swarm.advance(7)
+        await cluster.secrets.rotate("key", "second")
+        await swarm.advance(20)
+        assert await secrets_of(cluster) == {"key": "key_v2"}
+        assert (await cluster.services.get("web")).value.rolled_back.count == 2
+
+
 async def test_the_old_name_leads_to_the_version_that_works():
     async with one_node() as (swarm, cluster):
         await cluster.secrets.create("key", "first")
