@@ -86,6 +86,7 @@ SAMPLES = {
     "overlap": ["replace", "allow", "skip"],
     "tolerations": [["a"], ["b"], ["c"]],
     "affinities": [{f"node.labels.{name}==1": 5} for name in "abc"],
+    "max_replicas_per": [{"zone": number} for number in (1, 2, 3)],
     "force": [True, True, False],
 }
 """Two values that differ from the default, and a third that differs from both."""
@@ -178,8 +179,8 @@ def says_the_same(spec, first: str, second: str) -> bool:
     "keyword", [k for k in KEYWORDS if KEYWORDS[k].paths[0][:-1] == ("labels",)]
 )
 def test_a_setting_and_another_value_of_its_label_are_refused(keyword: str) -> None:
-    name = KEYWORDS[keyword].paths[0][-1]
     setting = {keyword: samples(keyword)[0]}
+    (name,) = changed(BARE, setting).labels
     for other in ({"labels": {name: "other"}}, {"label_add": {name: "other"}}):
         with pytest.raises(InvalidArgument, match="contradict"):
             changed(BARE, setting | other)
@@ -211,9 +212,12 @@ def changed_fields(before, after) -> list[tuple[str, ...]]:
 @pytest.mark.parametrize("base", ["service", "job", "job without a total"])
 @pytest.mark.parametrize("keyword", KEYWORDS)
 def test_an_update_of_one_keyword_changes_no_other_field(base: str, keyword: str) -> None:
-    before, sample, paths = BASES[base], samples(keyword)[0], KEYWORDS[keyword].paths
+    before, sample = BASES[base], samples(keyword)[0]
     if (after := outcome(base, {keyword: sample})) is None:
         return
+    is_label = KEYWORDS[keyword].paths[0][:-1] == ("labels",)  # its name may depend on the sample
+    rule = KEYWORDS[keyword]
+    paths = rule.values(before, {keyword: sample}, keyword) if is_label else rule.paths
     fields = changed_fields(before, after)
     assert all(any(field[: len(path)] == path for path in paths) for field in fields)
     assert not [field for field in fields if field[-1] == NAMESPACE]
@@ -440,7 +444,8 @@ NO_STACK_KEY = {
 def stack_entry(keyword: str, value, spec) -> tuple[list[str], object]:
     group, _, field = keyword.partition("_")
     if (path := KEYWORDS[keyword].paths[0])[:-1] == ("labels",):
-        return ["deploy", "labels", path[-1]], spec.labels[path[-1]]
+        name = min(name for name in spec.labels if name.startswith(path[-1]))
+        return ["deploy", "labels", name], spec.labels[name]
     if field and group in ("restart", "update", "rollback"):
         return [*STACK_KEYS[group].split("."), field], value
     value = STACK_VALUES[keyword](value) if keyword in STACK_VALUES else value

@@ -181,44 +181,58 @@ def update(
 
 
 @node.command()
-@NODE
+@NAMES
 @click.option(
     "--order",
     type=click.Choice(["start-first", "stop-first"]),
     help="Whether each replacement starts before its task stops (default: the service's order).",
 )
+@click.option(
+    "--graceful",
+    is_flag=True,
+    help="Move each service's tasks a few at a time, by its budget or its update parallelism.",
+)
+@click.option("--force", is_flag=True, help="Ignore the services' budgets (--max-unavailable).")
 @WAITING
 @CONTROL
 @JSON
 def drain(
-    name: str,
+    names: tuple[str, ...],
     order: str | None,
+    graceful: bool,
+    force: bool,
     detach: bool,
     quiet: bool,
     timeout: float | None,
     control: str,
     as_json: bool,
 ) -> None:
-    """Move a node's tasks elsewhere, and give it no new ones.
+    """Move the tasks of nodes elsewhere, and give the nodes no new ones.
 
-    Waits until the node is empty and the replacements run, and exits 1 if they cannot. The node
-    stays drained until `pyswarm node activate`.
+    Waits until the nodes are empty and the replacements run, and exits 1 if they cannot. The nodes
+    stay drained until `pyswarm node activate`.
     """
     from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, show_progress
 
     check_detach(detach, timeout)
+    # A daemon of an earlier release knows neither keyword.
+    pace: dict[str, Any] = {k: True for k, on in (("graceful", graceful), ("force", force)) if on}
     with connected(control, write=True) as cluster:
-        drained = _get(cluster, name)
-        if detach:
-            drained.drain(order=order)
-        else:
-            deadline = Deadline(timeout)
-            moves = MoveProgress(cluster, [task.value for task in drained.tasks()])
+        nodes = [_get(cluster, name) for name in names]
+        drained = [node.name for node in nodes]
+        deadline = Deadline(timeout)
+        moves = MoveProgress(cluster, [task.value for node in nodes for task in node.tasks()])
+        # All are drained before the first wait, so that no task moves to one of the others.
+        for node in nodes if detach or len(nodes) > 1 else ():
+            node.drain(order=order, **pace)
+        if not detach:
             with show_progress(moves, quiet=quiet):
-                drained.drain(order=order, wait=True, timeout=timeout)
+                for node in nodes:
+                    node.drain(order=order, wait=True, timeout=deadline.remaining(), **pace)
                 outcomes = [deadline.wait_converged(service) for service in moves.replicated()]
-            check_outcomes(outcomes, f"{drained.name} is drained, but ")
-    print_result({"drained": [drained.name]}, f"{drained.name}: drained")
+            verb = "is" if len(nodes) == 1 else "are"
+            check_outcomes(outcomes, f"{', '.join(drained)} {verb} drained, but ")
+    print_result({"drained": drained}, *(f"{name}: drained" for name in drained))
 
 
 @node.command()

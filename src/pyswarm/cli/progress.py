@@ -26,6 +26,7 @@ from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
 from pyswarm.orchestrator.approval import is_paused_for_approval
+from pyswarm.orchestrator.budget import budget_waits
 from pyswarm.orchestrator.conditions import service_note
 from pyswarm.orchestrator.diagnosis import (
     describe_activity,
@@ -127,7 +128,8 @@ class ServiceProgress:
             note = describe_error(service_note(service))
             if not total and not note:  # a global service may have no node
                 note = summarize(service, tasks, time.time(), nodes_by_id).problem
-            activity = note or describe_activity(tasks, nodes)
+            waits = budget_waits(service, tasks, nodes_by_id.get).values()
+            activity = note or describe_activity(tasks, nodes) or next(iter(waits), "")
             if done == total and not note and (is_final or not activity):
                 activity = self._final_activity(service, is_final)
             rows.append(
@@ -316,13 +318,18 @@ class Deadline:
         self._timeout = timeout
         self._began = time.monotonic()
 
+    def remaining(self) -> float | None:
+        """Return the seconds that are left, or None without a timeout."""
+        if self._timeout is None:
+            return None
+        return max(round(self._timeout - (time.monotonic() - self._began), 1), POLL_S)
+
     def wait_converged(self, service: ServiceHandle) -> Outcome:
         """Wait until the service has converged and kept running, or cannot."""
         if self._timeout is None:
             return service.wait_converged(monitored=True)
-        remaining = max(self._timeout - (time.monotonic() - self._began), POLL_S)
         try:
-            return service.wait_converged(timeout=remaining, monitored=True)
+            return service.wait_converged(timeout=self.remaining(), monitored=True)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"{service.name} did not converge within {self._timeout:g} s",

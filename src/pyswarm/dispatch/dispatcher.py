@@ -44,6 +44,7 @@ from pyswarm.model.session import (
     ToAgent,
     Trust,
 )
+from pyswarm.model.stopping import STOPPED, grace_period_of, is_ending_tasks
 from pyswarm.store import Change, Reader
 
 Statuses = tuple[tuple[str, TaskStatus], ...]  # reported states, as (task id, status)
@@ -108,6 +109,7 @@ class Dispatcher:
         for node in view.nodes():
             if node.state is not NodeState.DOWN:
                 self._set_deadline(node.id, now + TAKEOVER_PERIODS * period)
+                self._wait_for_ending_tasks(node, view, now)
 
     # -- messages from agents -------------------------------------------------------------
 
@@ -365,12 +367,24 @@ class Dispatcher:
             return
         if change.old is None and node.id not in self._deadline_of:
             self._set_deadline(node.id, now + TAKEOVER_PERIODS * self._period)
+        if change.old is None or not is_ending_tasks(change.old):
+            self._wait_for_ending_tasks(node, view, now)
+        elif node.message == STOPPED and (known := self._deadline_of.get(node.id)):
+            self._set_deadline(node.id, min(known[0], now + GRACE_PERIODS * self._period))
         if session is not None and node.state is NodeState.DISCONNECTED:
             # If the announcement of an earlier run came late, a new session corrects the state.
             del self._sessions[node.id]
             self._refuse(node.id, session.addr, "unavailable", "the node has stopped", session.id)
         elif session is not None and _concerns_agent(change.old, node):
             self._notify(session, node, view, managers)
+
+    def _wait_for_ending_tasks(self, node: Node, view: Reader, now: float) -> None:
+        """Do not declare a stopping node down while its tasks may be using their grace periods, or
+        their successors would start beside them."""
+        if is_ending_tasks(node) and (known := self._deadline_of.get(node.id)):
+            tasks = (t for t in view.tasks_of_node(node.id) if t.state <= TaskState.RUNNING)
+            grace = max(map(grace_period_of, tasks), default=0.0)
+            self._set_deadline(node.id, max(known[0], now + grace + self._period))
 
     def _notify(
         self, session: Session, node: Node, view: Reader, managers: tuple[ManagerAddress, ...]

@@ -19,6 +19,7 @@ from pyswarm.exports import exported_by
 from pyswarm.keywords import check_keywords
 from pyswarm.model import policies
 from pyswarm.model.auth import auth_header
+from pyswarm.model.budgets import MAX_UNAVAILABLE, budget_label
 from pyswarm.model.keyword_rules import (
     CAPABILITIES,
     ENDPOINT,
@@ -40,6 +41,7 @@ from pyswarm.model.keyword_rules import (
     in_placement,
     in_resources,
     label,
+    label_family,
     network,
     optional,
     secret,
@@ -306,6 +308,13 @@ class ServiceOptions(TypedDict, total=False):
         Mapping[str, int] | None, label(policies.AFFINITIES, policies.affinities_label)
     ]
     """Constraints that are preferred but not required, each with its weight."""
+    max_replicas_per: Annotated[
+        Mapping[str, int] | None, label_family(policies.MAX_REPLICAS_PER, policies.limit_labels)
+    ]
+    """The most replicas for each value of a node label, such as one in each zone."""
+    max_unavailable: Annotated[int | str | None, label(MAX_UNAVAILABLE, budget_label)]
+    """How many replicas may be unavailable before updates and drains wait: a number, or a
+    percentage such as ``"25%"``."""
 
 
 def service_spec(name: str, **options: Unpack[ServiceOptions]) -> ServiceSpec:

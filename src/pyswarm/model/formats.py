@@ -22,7 +22,8 @@ from typing import Any, TypeVar, cast
 import attrs
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.label_settings import policies_in, settings_in
+from pyswarm.model.budgets import BUDGETS_FORMAT
+from pyswarm.model.label_settings import limits_in, policies_in, settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import POLICIES_FORMAT
@@ -106,6 +107,8 @@ def _unknown_names(value: Any, format: int) -> Iterator[str]:
         yield from settings_in(value)
     if format < POLICIES_FORMAT:
         yield from policies_in(value)
+    if format < BUDGETS_FORMAT:
+        yield from limits_in(value)
 
 
 def _newer_set_fields(content: Any, format: int) -> Iterator[str]:

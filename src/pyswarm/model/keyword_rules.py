@@ -115,6 +115,24 @@ def label(name: str, convert: Convert = str) -> Rule:
     return Rule((("labels", name),), compute)
 
 
+class _LabelFamily(Rule):
+    """A rule whose only path ends in a prefix, and which replaces all labels with that prefix."""
+
+    def values(self, spec: ServiceSpec, options: Options, key: str) -> dict[Path, object]:
+        wanted, given = self.compute(spec, options, key), options.get("labels", {})
+        names = [*wanted, *(n for n in (*spec.labels, *given) if n.startswith(self.paths[0][-1]))]
+        for name in names:
+            if given.get(name) not in (None, wanted.get(name), spec.labels.get(name)):
+                raise contradiction(key, f"the label {name}")
+        return {("labels", name): wanted.get(name) for name in names}
+
+
+def label_family(prefix: str, convert: Callable[[Any], Mapping[str, str]]) -> Rule:
+    """Return the rule for a setting that is stored as several labels. None removes them."""
+    paths = (("labels", prefix),)
+    return _LabelFamily(paths, lambda spec, options, key: optional(convert)(options[key]) or {})
+
+
 # -- conversions of arguments
 
 

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.labels import Labels
-from pyswarm.model.policies import POLICY_LABELS, TAINT_PREFIX, parse_policy
+from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, TAINT_PREFIX, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
 from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec
 
@@ -26,18 +27,29 @@ OVERLAP = "pyswarm.schedule.overlap"
 
 OVERLAPS = ("skip", "replace", "allow")
 
-SETTINGS: tuple[str, ...] = (PAUSE_AFTER, SCHEDULE, TIMEZONE, OVERLAP, *POLICY_LABELS)
-"""All labels that are settings."""
+SETTINGS: tuple[str, ...] = (
+    PAUSE_AFTER,
+    SCHEDULE,
+    TIMEZONE,
+    OVERLAP,
+    *POLICY_LABELS,
+    MAX_UNAVAILABLE,
+)
+"""All labels that are settings, except those that begin with ``MAX_REPLICAS_PER``."""
 
 _JOBS = (ReplicatedJob, GlobalJob)
-_FAMILIES = ("pyswarm.update.", "pyswarm.scheduling.", SCHEDULE)
+_FAMILIES = ("pyswarm.update.", "pyswarm.scheduling.", "pyswarm.max-", "pyswarm.max_", SCHEDULE)
 """Labels with these prefixes are settings: an unknown label among them is rejected, since it is a
 typo that would have no effect."""
 
 
 def own_settings(labels: Labels) -> dict[str, str]:
     """Return the ``labels`` that are settings."""
-    return {key: text for key, text in labels.items() if key in SETTINGS}
+    return {key: text for key, text in labels.items() if _is_setting(key)}
+
+
+def _is_setting(name: str) -> bool:
+    return name in SETTINGS or name.startswith(MAX_REPLICAS_PER)
 
 
 def settings_in(body: object) -> Iterator[str]:
@@ -53,6 +65,12 @@ def policies_in(body: object) -> Iterator[str]:
     if isinstance(spec, ServiceSpec | NodeSpec):
         names = (key for key in spec.labels if key in POLICY_LABELS or key.startswith(TAINT_PREFIX))
         yield from (f"label {name}" for name in names)
+
+
+def limits_in(body: object) -> Iterator[str]:
+    """Yield the budget and the limits per label in the spec of a request, as ``label NAME``."""
+    prefixes = (f"label {MAX_UNAVAILABLE}", f"label {MAX_REPLICAS_PER}")
+    return (name for name in settings_in(body) if name.startswith(prefixes))
 
 
 def pause_after(spec: ServiceSpec) -> int:
@@ -77,13 +95,14 @@ def overlap_of(spec: ServiceSpec) -> str:
 
 def check_settings(spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` for a setting with a wrong name, value or kind of service."""
-    known = sorted(SETTINGS)
+    known = sorted((*SETTINGS, f"{MAX_REPLICAS_PER}LABEL"))
     for name in spec.labels:
-        if name.startswith(_FAMILIES) and name not in known:
+        if name.startswith(_FAMILIES) and not _is_setting(name):
             near = get_close_matches(name, known, n=1, cutoff=0.0)[0]
             raise InvalidArgument(f"there is no setting {name}", hint=f"did you mean {near}?")
     if spec.labels:
         parse_policy(spec)
+        check_budget(spec)
     if PAUSE_AFTER in spec.labels:
         if isinstance(spec.mode, _JOBS):
             raise InvalidArgument(f"{PAUSE_AFTER}: a job has no rolling update")

@@ -1,4 +1,4 @@
-"""Scheduling policies: priorities, gangs, taints, sticky slots and affinities.
+"""Scheduling policies: priorities, gangs, taints, sticky slots, affinities and limits per label.
 
 They are stored as labels of services and nodes, so that the docker CLI and stack files can set
 them. This module has their names and syntax; :mod:`pyswarm.scheduler` applies them.
@@ -14,8 +14,10 @@ import attrs
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.exports import exported_by
+from pyswarm.model.budgets import MAX_UNAVAILABLE, max_unavailable
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec
+from pyswarm.model.value import since
 
 PRIORITY = "pyswarm.scheduling.priority"
 GANG = "pyswarm.scheduling.gang"
@@ -23,6 +25,9 @@ STICKY = "pyswarm.scheduling.sticky"
 TOLERATIONS = "pyswarm.scheduling.tolerations"
 AFFINITIES = "pyswarm.scheduling.affinities"
 POLICY_LABELS = (PRIORITY, GANG, STICKY, TOLERATIONS, AFFINITIES)
+MAX_REPLICAS_PER = "pyswarm.scheduling.max-replicas-per."
+"""The prefix of the labels that limit the replicas for each value of a node label."""
+_PREFIXES = (*POLICY_LABELS, MAX_REPLICAS_PER, MAX_UNAVAILABLE)
 
 TAINT_PREFIX = "pyswarm.taint."
 """A node with the label ``pyswarm.taint.NAME`` has the taint ``NAME``, whatever the value."""
@@ -48,6 +53,10 @@ class Policy:
     tolerations: tuple[str, ...] = ()
     affinities: tuple[tuple[str, int], ...] = ()
     """Constraints, each with its weight."""
+    max_replicas_per: tuple[tuple[str, int], ...] = attrs.field(default=(), metadata=since(5))
+    """Node labels, each with the most replicas that the nodes with one of its values may have."""
+    budget: tuple[int, int] | None = attrs.field(default=None, metadata=since(5))
+    """The most replicas that may be unavailable, and the number of replicas."""
 
 
 NO_POLICY = Policy()
@@ -56,7 +65,7 @@ NO_POLICY = Policy()
 def policy_of(spec: ServiceSpec) -> Policy:
     """Return a service's policies. If an older version has stored a malformed label, the service
     has no policies."""
-    if spec.labels and any(label in spec.labels for label in POLICY_LABELS):
+    if spec.labels and any(label.startswith(_PREFIXES) for label in spec.labels):
         with suppress(InvalidArgument):
             return parse_policy(spec)
     return NO_POLICY
@@ -73,12 +82,18 @@ def parse_policy(spec: ServiceSpec) -> Policy:
         is_sticky=_flag(STICKY, labels),
         tolerations=tuple(sorted(map(taint_name, _parts(labels.get(TOLERATIONS, ""), ",")))),
         affinities=tuple(map(_affinity, _parts(labels.get(AFFINITIES, ""), ";"))),
+        max_replicas_per=tuple(
+            _limit(label, labels[label])
+            for label in sorted(labels)
+            if label.startswith(MAX_REPLICAS_PER)
+        ),
+        budget=_budget(spec),
     )
     if isinstance(mode, Global | GlobalJob):
-        if is_gang or policy.is_sticky or policy.affinities:
+        if is_gang or policy.is_sticky or policy.affinities or policy.max_replicas_per:
             raise InvalidArgument(
                 "a global service has one task on each node, so it cannot be a gang, be sticky, "
-                "or have affinities",
+                "or have affinities or max_replicas_per",
                 hint="use a replicated service or job",
             )
     elif policy.is_sticky and not isinstance(mode, Replicated):
@@ -130,6 +145,36 @@ def affinities_label(weights: Mapping[str, int]) -> str:
     if not isinstance(weights, Mapping):
         raise InvalidArgument(f"affinities must map constraints to weights, not {shown(weights)}")
     return "; ".join(f"{weight}:{constraint}" for constraint, weight in weights.items())
+
+
+def limit_labels(limits: Mapping[str, int]) -> dict[str, str]:
+    """Convert the keyword ``max_replicas_per`` to its labels."""
+    if not isinstance(limits, Mapping) or not all(isinstance(key, str) for key in limits):
+        raise InvalidArgument(
+            f"max_replicas_per must map node labels to numbers, not {shown(limits)}",
+            hint='for example {"zone": 1}',
+        )
+    checked = (_limit(MAX_REPLICAS_PER + key, str(limit)) for key, limit in limits.items())
+    return {MAX_REPLICAS_PER + key: str(limit) for key, limit in checked}
+
+
+def _limit(label: str, text: str) -> tuple[str, int]:
+    key, limit = label.removeprefix(MAX_REPLICAS_PER), _number(label, text)
+    if not key or key != key.strip() or key.startswith(("node.labels.", "engine.labels.")):
+        raise InvalidArgument(
+            f"max_replicas_per: expected the name of a node label, not {shown(key)}",
+            hint='give the name alone, such as "zone"',
+        )
+    if limit < 1:
+        raise InvalidArgument(f"{label}: expected a number of replicas, at least 1, not {limit}")
+    return key, limit
+
+
+def _budget(spec: ServiceSpec) -> tuple[int, int] | None:
+    if not isinstance(spec.mode, Replicated):
+        return None
+    limit = max_unavailable(spec, spec.mode.replicas)
+    return None if limit is None else (limit, spec.mode.replicas)
 
 
 def _parts(text: str, separator: str) -> list[str]:

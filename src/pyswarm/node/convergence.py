@@ -24,6 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.step_notes import split_note
 from pyswarm.node.convergence_results import (
     Blocked as Blocked,
@@ -34,6 +35,7 @@ from pyswarm.node.convergence_results import (
 )
 from pyswarm.node.waiting import is_waiting_for_placement, lasting_obstacles
 from pyswarm.orchestrator.approval import is_paused_for_approval
+from pyswarm.orchestrator.budget import budget_waits
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.moves import is_updating
@@ -137,7 +139,7 @@ class ConvergenceWatcher:
     def _check_slots(self, view: Reader, service: Service) -> Outcome | None:
         self._progress_source = None
         if running := _all_running(view, service):
-            self._progress = Progress(len(running), len(running))
+            self._progress = Progress(len(running), len(running), _budget_reasons(view, service))
             return Converged(service, running)
         slots = _by_slot(view.tasks_of_service(service.id))
         if isinstance(service.spec.mode, Replicated):
@@ -156,7 +158,8 @@ class ConvergenceWatcher:
                 up_to_date.append(live[0])
             else:
                 unfinished.append(tasks)
-        self._progress = Progress(count, len(up_to_date), _waiting_reasons(unfinished))
+        reasons = (*_budget_reasons(view, service), *_waiting_reasons(unfinished))
+        self._progress = Progress(count, len(up_to_date), reasons)
         if len(keys) < count:
             return None
         if (
@@ -205,11 +208,18 @@ class ConvergenceWatcher:
         stuck = _StuckSlots(view, service)
         if not all(map(stuck.add, slots)):
             return None
+        reasons = list(stuck.paused)
         if stuck.queued and not (
             is_updating(service) and Rollout(service, view).is_waiting_for_tasks
         ):
-            return None
-        reasons = list(stuck.paused)
+            tasks = view.tasks_of_service(service.id)
+            waits = budget_waits(service, tasks, view.node)
+            # An unhealthy task recovers or is replaced, which frees its part of the budget.
+            if any(is_wanted(t) and t.message == UNHEALTHY for t in tasks) or not all(
+                task.id in waits for task in stuck.queued
+            ):
+                return None
+            reasons += dict.fromkeys(waits.values())
         explanations: tuple[Explanation, ...] = ()
         if stuck.unplaced:
             explanations = lasting_obstacles(view, stuck.unplaced, self._make_scheduler)
@@ -244,7 +254,7 @@ class _StuckSlots:
         self.unplaced: list[Task] = []
         self.ended: list[Task] = []  # the restart policy does not replace these tasks
         self.paused: list[str] = []  # one reason for each paused node that an update must skip
-        self.queued = 0  # slots that the update has not reached
+        self.queued: list[Task] = []  # a task of each slot that the update has not reached
 
     def add(self, tasks: list[Task]) -> bool:
         """Record what a slot waits for; return False if it is making progress."""
@@ -260,13 +270,13 @@ class _StuckSlots:
                 name = node.hostname or node.id
                 self.paused.append(f"node {name} is paused, so its task is not updated")
             else:
-                self.queued += 1
+                self.queued.append(live[0])
             return all(self._outdated(task, view) for task in live)
         if not tasks or (is_global(service) and not occupants(tasks, service)):
             return False
         newest = max(reversed(tasks), key=lambda task: task.created_at)
         if is_updating(service) and self._outdated(newest, view):
-            self.queued += 1
+            self.queued.append(newest)
             return True
         self.ended.append(newest)
         return has_stopped(newest, view) and not should_restart(newest, tasks)
@@ -416,6 +426,12 @@ def _error_message(task: Task) -> str:
     """Return a task's error in Docker's wording, with the output of its health check."""
     note = split_note(task.message)[1]
     return f"{task.err} ({note})" if task.err and note else task.err
+
+
+def _budget_reasons(view: Reader, service: Service) -> tuple[str, ...]:
+    """Return which operations wait for the service's budget."""
+    waits = budget_waits(service, view.tasks_of_service(service.id), view.node)
+    return tuple(dict.fromkeys(waits.values()))
 
 
 def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:

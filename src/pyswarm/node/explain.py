@@ -14,6 +14,7 @@ from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.orchestrator.allocate import Allocator
+from pyswarm.orchestrator.budget import budget_waits
 from pyswarm.orchestrator.conditions import service_note as service_note
 from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures, slot_identity
 from pyswarm.orchestrator.event_messages import describe_problem
@@ -36,9 +37,9 @@ def explain_task(
     if _is_new(task):
         return _missing_address(Allocator.rebuild(view, 0.0), view, task)
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
-    return _explain_with_notes(
-        explainer, view, task, now, last_failures(view.tasks_of_service(task.service_id))
-    )
+    service, tasks = view.service(task.service_id), view.tasks_of_service(task.service_id)
+    waits = budget_waits(service, tasks, view.node) if service is not None else {}
+    return _explain_with_notes(explainer, view, task, now, last_failures(tasks), waits)
 
 
 def _explain_with_notes(
@@ -47,14 +48,15 @@ def _explain_with_notes(
     task: Task,
     now: float,
     failures: Mapping[tuple[str, int | str], str],
+    waits: Mapping[str, str],
 ) -> Explanation:
-    """Explain a task, and note the results of its health checks and why the tasks before it
-    failed."""
+    """Explain a task, and note the results of its health checks, why the tasks before it failed,
+    and what waits for its service's budget."""
     explanation = explainer.explain(task)
     current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
     earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
     history = failed_before(retry_note(task, now or None), earlier_failure)
-    notes = filter(None, (current_problem, history))
+    notes = filter(None, (current_problem, history, waits.get(task.id)))
     return attrs.evolve(explanation, note="; ".join(notes), lacks=_attachment_problem(view, task))
 
 
@@ -71,7 +73,7 @@ def explain_service(
     """Explain each task that should run for a service; unplaced tasks come first."""
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
     all_tasks = view.tasks_of_service(service.id)
-    failures = last_failures(all_tasks)
+    failures, waits = last_failures(all_tasks), budget_waits(service, all_tasks, view.node)
     tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
     del tasks[EXPLAINED_MAX:]
@@ -79,7 +81,7 @@ def explain_service(
     return Explanations(
         _missing_address(allocator, view, task)
         if allocator is not None and _is_new(task)
-        else _explain_with_notes(explainer, view, task, now, failures)
+        else _explain_with_notes(explainer, view, task, now, failures, waits)
         for task in tasks
     )
 

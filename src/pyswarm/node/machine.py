@@ -52,6 +52,7 @@ from pyswarm.model.session import (
     ToAgent,
     ToLeader,
 )
+from pyswarm.model.states import TaskState
 from pyswarm.node import control
 from pyswarm.node.calls import Barrier, Done, HandOver, Leave, RequestForwarder
 from pyswarm.node.clock import earlier
@@ -126,6 +127,8 @@ class NodeMachine:
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
         self._refusal = ""  # the `disk_refusal` of a node that has no log to store it in
+        self.is_swarm_ending: bool = False
+        """Whether all nodes are about to stop, so that a stop must not get tasks replaced."""
         self._removal = RemovalDetector()
         self._leader_format = 0  # the format of the last session's leader
         self._former_member_ids: tuple[int, ...] = ()
@@ -305,9 +308,9 @@ class NodeMachine:
                 # A node may only attach its own containers.
                 as_worker = attrs.evolve(identity, role=Role.WORKER)
                 self._submit(Request("", attachments, as_worker), answer, None)
-            case StopNotice(number):
+            case StopNotice(number, is_ending_tasks):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
-                self._submit(stop_request(identity.node_id), answer, None)
+                self._submit(stop_request(identity.node_id, is_ending_tasks), answer, None)
             case ForwardReply(number, value, error):
                 self._forwarder.on_reply(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
@@ -644,14 +647,20 @@ class NodeMachine:
             if self.agent.session_id and self.agent.manager is not None:
                 rounds.append((self.agent.manager,))
             rounds.append(self._managers)
-        self._shutdown = Shutdown(self._announce_stop, rounds)
+        has_tasks = any(status.state <= TaskState.RUNNING for _, status in self.agent.tasks())
+        is_ending_tasks = has_tasks and not (keep_tasks or self.is_swarm_ending)
+        self._shutdown = Shutdown(self._announce_stop, rounds, is_ending_tasks=is_ending_tasks)
         self._step_agent(StopAgent(keep_tasks))
 
-    def _announce_stop(self, manager: ManagerAddress | None, done: Done) -> None:
+    def _announce_stop(
+        self, manager: ManagerAddress | None, is_ending_tasks: bool, done: Done
+    ) -> None:
         if manager is None:
-            self._submit(stop_request(self.node_id), done, None)
+            self._submit(stop_request(self.node_id, is_ending_tasks), done, None)
         else:
-            self._forwarder.ask(manager, StopNotice, done, self._now)
+            self._forwarder.ask(
+                manager, lambda number: StopNotice(number, is_ending_tasks), done, self._now
+            )
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:

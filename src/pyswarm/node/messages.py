@@ -18,7 +18,7 @@ from pyswarm.model.objects import NodeDescription
 from pyswarm.model.requests import SetAttachments
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability, Role
-from pyswarm.model.value import value
+from pyswarm.model.value import since, value
 from pyswarm.node.clock import ClockReading
 from pyswarm.raft import Message
 
@@ -53,6 +53,8 @@ class StopNotice:
     """A worker announces that it stops. Any manager passes the notice on to the leader."""
 
     number: int
+    is_ending_tasks: bool = attrs.field(default=False, metadata=since(5))
+    """Whether a second notice will follow when the worker's tasks have ended."""
 
 
 @value

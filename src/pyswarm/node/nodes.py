@@ -25,9 +25,10 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.defaults import heartbeat_period
-from pyswarm.model.draining import check_drain_order
+from pyswarm.model.draining import check_drain_order, with_checked_pace
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
+from pyswarm.model.policies import policy_of
 from pyswarm.model.replicas import has_stopped
 from pyswarm.model.requests import (
     JoinNode,
@@ -38,9 +39,12 @@ from pyswarm.model.requests import (
     SetNodeStates,
     UpdateNode,
 )
+from pyswarm.model.stopping import STOPPED, is_ending_tasks
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.orchestrator.orphan import orphan_tasks
+from pyswarm.orchestrator.task import is_pinned, may_hold_node
+from pyswarm.scheduler.rebalance import has_local_data
 from pyswarm.store import Reader, Transaction
 
 REVOKED_FOR_S = 7 * 24 * 3600.0
@@ -86,14 +90,16 @@ def role_of(reader: Reader, token: str) -> Role:
 def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     """Update a node's labels, availability and desired role."""
     node: Node = tx.need("node", request.node_id)
-    check_drain_order(request.spec, node.spec, tx.swarm.format if tx.has_swarm else 1)
+    format = tx.swarm.format if tx.has_swarm else 1
+    check_drain_order(request.spec, node.spec, format)
+    spec = with_checked_pace(request.spec, node.spec, format)
     demotes = request.spec.desired_role is Role.WORKER
     if node.should_be_manager and demotes:
         _check_demotion(tx)
     if not node.should_be_manager and not demotes:
         _check_format(tx, node.description)
     written: Node = tx.update(
-        replace(node, spec=request.spec, left_seat=node.left_seat and not demotes),
+        replace(node, spec=spec, left_seat=node.left_seat and not demotes),
         Reason("update-node", (node.hostname,)),
         expect=request.version,
     )
@@ -196,10 +202,28 @@ def set_node_states(tx: Transaction, request: SetNodeStates, context: Context) -
     """Write the states of nodes that stopped answering, or that announce their stop."""
     for node_id, state, message in request.states:
         node = tx.node(node_id)
-        if node is None or node.state is state:
+        if node is None:
+            continue
+        if node.state is state:
+            if is_ending_tasks(node) and message == STOPPED:
+                _record_ended_tasks(tx, node)
             continue
         if node.state is not NodeState.DOWN or not has_stopped(node):
             set_node_state(tx, node, state, message)
+
+
+def _record_ended_tasks(tx: Transaction, node: Node) -> None:
+    """Record that a node which stops cleanly has ended its tasks, so that they are replaced at
+    once. Tasks that are bound to the node wait for its return, or until it is down."""
+    set_node_state(tx, node, node.state, STOPPED)
+    for task in tx.tasks_of_node(node.id):
+        service = tx.service(task.service_id)
+        if service is None or not may_hold_node(task):
+            continue
+        is_bound = is_pinned(service) or policy_of(service.spec).is_sticky or has_local_data(task)
+        if task.desired_state > TaskState.COMPLETE or not is_bound:
+            ended = replace(task, state=TaskState.SHUTDOWN, message=STOPPED, status_at=tx.now)
+            tx.update(ended, STATUS_REASONS[TaskState.SHUTDOWN])
 
 
 def set_node_state(tx: Transaction, node: Node, state: NodeState, message: str) -> None:

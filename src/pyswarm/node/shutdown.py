@@ -2,7 +2,9 @@
 
 1. It announces that it stops. The leader marks it as *disconnected*, so that it gets no new tasks.
 2. A leader then transfers the leadership to a voter that is not stopping.
-3. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
+3. If it had to end tasks, it announces its stop again once they have ended. The leader then
+   replaces them at once (:mod:`pyswarm.model.stopping`).
+4. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
    (:mod:`pyswarm.node.voters`). It keeps answering meanwhile, since that change may need its vote.
 
 The node waits only while a step can still succeed, and never beyond a deadline.
@@ -12,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 from pyswarm.errors import SwarmError
@@ -19,13 +22,13 @@ from pyswarm.model import Node, NodeState, Request
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
+from pyswarm.model.stopping import STOPPED, STOPPING
 from pyswarm.node.calls import Done
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import node_of_member
 from pyswarm.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
 
 STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
-STOPPED = "the node was stopped"
 
 HAND_OVER_S = 1.0
 """How long a node waits for the answer to its announcement, and how long a leader waits for its
@@ -33,22 +36,31 @@ successor, counted from when the node's tasks have ended."""
 
 RETRY_S = 0.05  # the pause before an announcement is repeated, as during an election
 
-Announce = Callable[[ManagerAddress | None, Done], None]
-"""Sends the announcement to a manager; None stands for this node's own manager role."""
+Announce = Callable[[ManagerAddress | None, bool, Done], None]
+"""Sends the announcement to a manager; None stands for this node's own manager role. The flag says
+whether the node is still ending its tasks."""
 
 
-def stop_request(node_id: str) -> Request:
+def stop_request(node_id: str, is_ending_tasks: bool = False) -> Request:
     """Return the request that announces a node's stop. It needs no id, as it can be repeated."""
-    return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, STOPPED),)))
+    message = STOPPING if is_ending_tasks else STOPPED
+    return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, message),)))
 
 
 class Shutdown:
     """The clean stop of one node. A worker sends its announcement to each group of managers in
     ``rounds`` in turn, until a manager accepts it."""
 
-    def __init__(self, announce: Announce, rounds: Sequence[Sequence[ManagerAddress]]) -> None:
+    def __init__(
+        self,
+        announce: Announce,
+        rounds: Sequence[Sequence[ManagerAddress]],
+        *,
+        is_ending_tasks: bool = False,
+    ) -> None:
         self._announce = announce
-        self._rounds = list(rounds)
+        self._all_rounds, self._rounds = rounds, list(rounds)
+        self._is_ending_tasks = is_ending_tasks  # whether a second announcement is still to begin
         self._now = self._retry_at = -inf
         self._unanswered = 0
         self._is_announced = False
@@ -62,6 +74,9 @@ class Shutdown:
     def work(self, manager: Manager | None, now: float) -> None:
         """Take the next step, if one is due."""
         self._now = now
+        if self._is_announced and self._is_ending_tasks and now >= self._tasks_ended_at:
+            self._is_announced = self._is_ending_tasks = False
+            self._rounds, self._unanswered, self._retry_at = list(self._all_rounds), 0, -inf
         if self._is_announced:
             if manager is not None and (successor := _successor(manager)) is not None:
                 with suppress(SwarmError):
@@ -76,9 +91,12 @@ class Shutdown:
     def _send_announcement(self, managers: Sequence[ManagerAddress | None]) -> None:
         self._unanswered = len(managers)
         for manager in managers:
-            self._announce(manager, self._on_reply)
+            is_first = self._is_ending_tasks
+            self._announce(manager, is_first, partial(self._on_reply, is_first))
 
-    def _on_reply(self, _: object, error: SwarmError | None) -> None:
+    def _on_reply(self, is_first: bool, _: object, error: SwarmError | None) -> None:
+        if is_first is not self._is_ending_tasks:
+            return  # a late answer to the first announcement
         self._unanswered -= 1
         self._is_announced |= error is None
         if not self._is_announced and not self._unanswered:
@@ -87,6 +105,8 @@ class Shutdown:
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next step or of the deadline, or None."""
         at = self._deadline if self._is_announced else min(self._deadline, self._retry_at)
+        if self._is_announced and self._is_ending_tasks:
+            at = min(at, self._tasks_ended_at)
         return None if at == inf else at
 
     def is_over(self, manager: Manager | None, now: float) -> bool:
@@ -99,7 +119,7 @@ class Shutdown:
             self._deadline = self._tasks_ended_at + limit
         if now >= self._deadline:
             return True
-        if hands_over_vote:
+        if hands_over_vote or (self._is_announced and self._is_ending_tasks):
             return False
         if manager is None:
             return self._is_announced or not (self._unanswered or self._rounds)

@@ -16,7 +16,8 @@ from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.node.explain import explain_task, unattached_network
 from pyswarm.orchestrator.address_usage import awaits_subnets
 from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.task import Outdated, has_stopped, is_unplaced
+from pyswarm.orchestrator.budget import budget_waits
+from pyswarm.orchestrator.task import Outdated, has_stopped, is_unplaced, is_wanted
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Reader
@@ -74,6 +75,10 @@ def _has_stopping_task(view: Reader, service_id: str) -> bool:
     )
 
 
+def _is_starting(task: Task) -> bool:
+    return is_wanted(task) and TaskState.ASSIGNED <= task.state < TaskState.RUNNING
+
+
 class _LeavingTasks:
     """Determines which tasks will release their node and addresses without intervention."""
 
@@ -101,12 +106,14 @@ class _LeavingTasks:
         return outdated is not None and outdated(task, view)
 
     def _is_update_advancing(self, service: Service) -> bool:
-        """Return whether an update is in progress, and is not itself waiting for a node or an
-        address."""
+        """Return whether an update is in progress, and is not itself waiting for a node, an
+        address or its budget."""
         if service.update_status is None or not service.update_status.state.is_under_way:
             return False
         tasks = self._view.tasks_of_service(service.id)
         waits = any(task.origin is TaskOrigin.UPDATED and is_unplaced(task) for task in tasks)
+        if not any(map(_is_starting, tasks)):
+            waits = waits or bool(budget_waits(service, tasks, self._view.node))
         return not waits or _has_stopping_task(self._view, service.id)
 
 

@@ -51,6 +51,7 @@ from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
 from pyswarm.node.preview import Preview, missing_tasks, quorum_warning, unfinished_updates
 from pyswarm.node.rebalancing import plan_moves
+from pyswarm.orchestrator.budget import unfinished_drains
 from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.plan import PendingTask, Plan
@@ -179,6 +180,8 @@ class WhatIf(Serializable):
     already waiting, and ended tasks that their restart policy would not replace."""
     unfinished_updates: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(3))
     """Where each update that would not complete is stuck or paused, by service name."""
+    unfinished_drains: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(5))
+    """Why each service that would keep tasks on a drained node does so, by name."""
 
     @property
     def unmet(self) -> tuple[PendingTask, ...]:
@@ -210,6 +213,7 @@ class WhatIf(Serializable):
             "leaving": to_json(self.leaving),
             "missing": dict(self.missing),
             "unfinished_updates": dict(self.unfinished_updates),
+            "unfinished_drains": dict(self.unfinished_drains),
         }
 
     def _repr_html_(self) -> str:
@@ -226,6 +230,7 @@ class WhatIf(Serializable):
         for change in self.changes:
             if isinstance(change.new, Service) and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
+        lines += [f"  {name}: {reason}" for name, reason in self.unfinished_drains.items()]
         return printable_lines(lines)
 
     def _note(self, service: Service) -> str:
@@ -285,6 +290,7 @@ class Prediction:
         tasks = [change for change in changes if change.kind == "task" and change.new is not None]
         waiting = preview.waiting(t.new for t in tasks if t.old is None or t.old.err != t.new.err)
         names = {service.id: service.spec.name for service in store.services()}
+        is_at_rest = not preview.unreported()
         return WhatIf(
             changes,
             Plan(preview.scheduler, [*preview.placed(), *waiting], names),
@@ -292,6 +298,7 @@ class Prediction:
             self._leaving,
             FrozenDict(missing_tasks(store)),
             FrozenDict(unfinished_updates(store)),
+            FrozenDict(unfinished_drains(store, store.nodes()) if is_at_rest else {}),
         )
 
 

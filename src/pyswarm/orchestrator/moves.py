@@ -8,8 +8,13 @@ All state is in the tasks, so a new leader continues where the previous leader s
 successor names the task that it ``takes_over`` from, and both tasks run in the meantime. When the
 successor is observed running (and healthy, if it has a health check), the old task is shut down.
 
-A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates allows,
-and none while an update is in progress. If a successor fails, or its node has no room any more, all
+A *paced* drain, which is graceful or concerns a service with a budget, takes only as many tasks at
+once as the budget allows (:mod:`~pyswarm.orchestrator.budget`). If its order is stop-first, each
+task is restarted when its turn comes. A member of a gang with a budget first gets a successor that
+is certain of its room, because otherwise the whole gang would stop.
+
+A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates and its
+budget allow, and none during an update. If a successor fails, or its node has no room any more, all
 marks are removed: every task then stays where it is, moved or not. After a drain, a successor that
 failed is followed by another successor, after a longer delay each time.
 """
@@ -18,13 +23,19 @@ from __future__ import annotations
 
 from pyswarm.env import Rng
 from pyswarm.model.backoff import failures_in_row
+from pyswarm.model.budgets import Budget
 from pyswarm.model.defaults import restart_delay
+from pyswarm.model.draining import is_draining, is_graceful, is_paced
 from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
+from pyswarm.orchestrator.budget import current_budget
+from pyswarm.orchestrator.gangs import prepare_successor
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.restart import restart
 from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import (
     has_ended,
@@ -32,6 +43,7 @@ from pyswarm.orchestrator.task import (
     is_replicated,
     is_wanted,
     new_task,
+    outlasts_drain,
     waits_for_successor,
     with_desired,
 )
@@ -72,25 +84,24 @@ class Moves:
             elif change.kind == "node" and _may_drain(change):
                 for task in tx.tasks_of_node(change.id):
                     self._track(task)
-            elif change.kind == "node" and self._leaving and _was_unavailable(change):
+            if change.kind == "node" and self._leaving:
+                # Its tasks may now stay, or count differently against their budgets.
                 ids = (task.service_id for task in tx.tasks_of_node(change.id))
                 self._due.update(id for id in ids if id in self._leaving)
         while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
-            self._check(tx, service_id, now, rng)
+            self._check(tx, service_id, rng)
 
     def _on_task(self, tx: Transaction, change: Change) -> None:
         old: Task | None = change.old
         new: Task | None = change.new
+        if (service_id := (new or change.old).service_id) in self._leaving:
+            self._due.add(service_id)  # any task can change the budget, or end a replacement
         if new is not None and (new.move_to or new.takes_over):
             self._track(new)
-        elif new is not None and new.state is TaskState.RUNNING and old is not None:
-            if old.state is not new.state and is_invalid_node(tx.node(new.node_id)):
+        elif new is not None and old is not None and old.state is not new.state:
+            has_started = new.state is TaskState.RUNNING
+            if has_started and is_invalid_node(tx.node(new.node_id)):
                 self._track(new)
-        elif (leaving := self._leaving.get((new or change.old).service_id)) and (
-            # A failed task of an update no longer replaces the task that has to move.
-            change.id in leaving or new is None or has_ended(new)
-        ):
-            self._due.add((new or change.old).service_id)
 
     def _track(self, task: Task) -> None:
         if task.service_id:
@@ -100,7 +111,7 @@ class Moves:
 
     # -- one service
 
-    def _check(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> None:
+    def _check(self, tx: Transaction, service_id: str, rng: Rng) -> None:
         service = tx.service(service_id)
         tracked = [tx.task(task_id) for task_id in self._leaving.pop(service_id, ())]
         tasks = [task for task in tracked if task is not None and is_wanted(task)]
@@ -110,23 +121,23 @@ class Moves:
             if task.takes_over:
                 self._take_over(tx, service, task)
         tasks.sort(key=lambda task: (task.slot, task.id))
-        in_progress = sum(_is_pending_successor(task) for task in tasks)
-        limit = settings(service).parallelism or len(tasks)
+        pace = _Pace(tx, service, sum(map(_is_pending_successor, tasks)))
         for task in tasks:
             current = tx.task(task.id)
             if current is None or not is_wanted(current) or has_ended(current):
                 continue
-            if _is_replaced_by_update(tx, current):
+            node = tx.node(current.node_id)
+            if node is not None and is_draining(node) and current.state is TaskState.RUNNING:
                 self._keep_watching(current)
-            elif waits_for_successor(tx, service, current, tx.node(current.node_id)):
+                _drain(tx, service, current, node, pace, rng)
+            elif _is_replaced_by_update(tx, current):
                 self._keep_watching(current)
-                _replace_drained(tx, service, current, now, rng)
             elif current.move_to:
                 self._keep_watching(current)
                 if attempts := successors(tx, current):
                     _end_if_failed(tx, attempts[-1])
-                elif in_progress < limit and not is_updating(service):
-                    in_progress += 1
+                elif not is_updating(service) and pace.may_rebalance():
+                    pace.note_move()
                     _move(tx, service, current, rng)
 
     def _keep_watching(self, task: Task) -> None:
@@ -142,9 +153,10 @@ class Moves:
                 old is None
                 or not is_wanted(old)
                 or bool(old.move_to)
-                or waits_for_successor(tx, service, old, tx.node(old.node_id))
+                or outlasts_drain(tx, service, old, tx.node(old.node_id))
             )
-            if is_needed or (task.state is not TaskState.NEW and _is_placeable(tx, task)):
+            can_start = task.state is not TaskState.NEW and not task.replaces
+            if is_needed or (can_start and _is_placeable(tx, task)):
                 self._keep_watching(task)
             else:
                 reason = because("move-failed", task.service_name, task.slot)
@@ -161,10 +173,74 @@ def _may_drain(change: Change) -> bool:
     return new is not None and is_invalid_node(new) and (old is None or old.spec != new.spec)
 
 
-def _was_unavailable(change: Change) -> bool:
-    """Return whether the node was drained or down before the change. It may now accept tasks again,
-    so that tasks which were waiting to leave it may stay."""
-    return change.old is not None and is_invalid_node(change.old)
+class _Pace:
+    """Decides how many more tasks of one service may leave their nodes now."""
+
+    def __init__(self, tx: Transaction, service: Service, moving: int) -> None:
+        self._tx, self._service, self._moving = tx, service, moving
+        self._budgets: dict[bool, Budget | None] = {}  # by whether the drain is graceful
+
+    def _budget(self, node: Node | None) -> Budget | None:
+        if (key := is_graceful(node)) not in self._budgets:
+            self._budgets[key] = current_budget(self._tx, self._service, is_graceful=key)
+        return self._budgets[key]
+
+    def may_stop(self, task: Task, node: Node) -> bool:
+        budget = self._budget(node) if is_paced(task, self._service, node) else None
+        return budget is None or budget.allows_stopping([task])
+
+    def may_move(self, task: Task, node: Node) -> bool:
+        budget = self._budget(node) if is_paced(task, self._service, node) else None
+        return budget is None or self._moving < budget.moves_max
+
+    def may_rebalance(self) -> bool:
+        budget, parallelism = self._budget(None), settings(self._service).parallelism
+        is_full = 0 < parallelism <= self._moving
+        return not is_full and (budget is None or self._moving < budget.moves_max)
+
+    def note_stop(self) -> None:
+        self._budgets.clear()
+
+    def note_move(self) -> None:
+        self._moving += 1
+
+
+def _drain(
+    tx: Transaction, service: Service, task: Task, node: Node, pace: _Pace, rng: Rng
+) -> None:
+    """Take the next step for a task that still runs on a drained node."""
+    successor = next(filter(is_wanted, successors(tx, task)), None)
+    if successor is not None and successor.replaces:
+        if _has_room(successor) and pace.may_stop(task, node):
+            tx.update(with_desired(task, TaskState.SHUTDOWN), because("node-lost", node.id))
+            tx.update(replace(successor, start_after=tx.now), because("restart", task.id))
+            pace.note_stop()
+    elif waits_for_successor(tx, service, task, node):
+        if not (successor or _is_replaced_by_update(tx, task)) and pace.may_move(task, node):
+            pace.note_move()
+            _replace_drained(tx, service, task, rng)
+    elif successor is None and _needs_room_first(task, service, node):
+        if pace.may_move(task, node) and pace.may_stop(task, node):
+            template = prepare_successor(tx, service, task)
+            if not _is_replaced_by_update(tx, task):
+                pace.note_move()
+                _replace_drained(tx, template, task, rng, stops_first=True)
+    elif pace.may_stop(task, node):
+        restart(tx, service, task, tx.now, rng)
+        pace.note_stop()
+
+
+def _needs_room_first(task: Task, service: Service, node: Node) -> bool:
+    """Return whether the task belongs to a gang whose budget does not let all members stop."""
+    policy = policy_of(service.spec)
+    is_protected = (
+        policy.is_gang and policy.budget is not None and policy.budget[0] < policy.gang_size
+    )
+    return is_protected and is_paced(task, service, node)
+
+
+def _has_room(task: Task) -> bool:
+    return bool(task.reserved_on) or task.state > TaskState.PENDING
 
 
 def successors(tx: Reader, task: Task) -> list[Task]:
@@ -184,23 +260,21 @@ def _is_replaced_by_update(tx: Reader, task: Task) -> bool:
     )
 
 
-def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
-    """Give a task of a drained node a successor, unless a successor is already in progress.
-
-    A failed successor counts as in progress until its delay is over and ``Restarts`` shuts it down.
-    """
+def _replace_drained(
+    tx: Transaction, service: Service, task: Task, rng: Rng, *, stops_first: bool = False
+) -> None:
+    """Give a task of a drained node a successor, with a delay if earlier successors have failed."""
     attempts = successors(tx, task)
-    if any(map(is_wanted, attempts)):
-        return
     failed = failures_in_row(attempts[-1]) if attempts else 0
     delay = restart_delay(task.spec.restart, failed) if attempts else 0.0
     successor = new_task(
         tx,
-        service_for_successor(service, task, tx),
+        prepare_successor(tx, service, task),
         rng,
         slot=task.slot,
         desired=TaskState.READY,
-        start_after=now + delay,
+        start_after=tx.now + delay,
+        replaces=task.id if stops_first else "",
         failed_before=failed,
         takes_over=task.id,
         succeeds=[task],

@@ -14,10 +14,10 @@ from collections.abc import Iterable
 from pyswarm.env import Rng
 from pyswarm.model import Task, replace
 from pyswarm.model.policies import policy_of, with_slot_nodes
-from pyswarm.model.states import TaskOrigin, TaskState
-from pyswarm.orchestrator.approval import service_for_successor
+from pyswarm.model.states import TaskState
+from pyswarm.orchestrator.gangs import prepare_successor
 from pyswarm.orchestrator.reasons import because
-from pyswarm.orchestrator.task import is_wanted, new_task
+from pyswarm.orchestrator.task import is_wanted, new_task, predecessor, successor_origin
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -82,17 +82,19 @@ class Placer:
         if 0 < self._upgraded_in < tx.version:  # a new format applies from the next turn on
             self._upgraded_in = 0
             self._reload_reservations(tx)
-        policies = self.scheduler.policies
+        policies, evicted = self.scheduler.policies, []
         for decision in self.scheduler.schedule(now, max(0, tx.room), version=tx.version):
             new = decision.new
             if policies and self.scheduler.policy(new.service_id).is_sticky:
                 sticky[new.service_id] = None
             if policies and decision.evicted:
-                _evict(tx, new, now, rng)
+                evicted.append(tx.update(new, because("evicted", new.err)))
             elif new.state is TaskState.ASSIGNED:
                 tx.update(new, CONFIRMED if decision.old.node_id else PLACED)
             else:
                 tx.update(new, UNPLACED if new.state <= TaskState.PENDING else NEVER_PLACED)
+        for task in evicted:
+            _requeue(tx, task, now, rng)
         for service_id in sticky:
             _record_slot_nodes(tx, service_id)
 
@@ -129,22 +131,23 @@ class Placer:
             scheduler.reschedule()
 
 
-def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
-    """Stop a task gracefully, and queue its slot again. That uses up no restart attempt."""
-    tx.update(task, because("evicted", task.err))
-    service = tx.service(task.service_id)
+def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
+    """Queue the slot of an evicted task again. That uses up no restart attempt."""
+    if (service := tx.service(task.service_id)) is None:
+        return
+    template = prepare_successor(tx, service, task)
     siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
     # An update may have added a successor.
-    if service is not None and not any(map(is_wanted, siblings)):
+    if not any(map(is_wanted, siblings)):
         successor = new_task(
             tx,
-            service_for_successor(service, task, tx),
+            template,
             rng,
             slot=task.slot,
             desired=TaskState.READY,
-            origin=TaskOrigin.RESTARTED,
+            origin=successor_origin(task, service),
             start_after=now,
-            replaces=task.id,
+            replaces=predecessor(siblings, tx) or task.id,
             succeeds=[task],
         )
         tx.create(successor, because("requeued"))

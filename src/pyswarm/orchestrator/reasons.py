@@ -73,6 +73,7 @@ CODES: dict[str, str] = {
     "never-placed": "the task was to be shut down before it had a node",
     "evicted": "{0}",
     "requeued": "it replaces a task that was evicted",
+    "gang-restored": "the gang gets its lost members back before its update continues",
     "sticky": "its slots have nodes to return to",
     "unfit": "its node ({0}) no longer fits it",
     # failures of the reconcilers

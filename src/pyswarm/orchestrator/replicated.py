@@ -13,7 +13,7 @@ task's address is not leased again while it may still be in use.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from pyswarm.env import Rng
 from pyswarm.model.objects import Service, Task
@@ -30,6 +30,7 @@ from pyswarm.orchestrator.task import (
     updatable,
     with_desired,
 )
+from pyswarm.scheduler.shape import levels_of
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 WRITES_PER_TASK = 3  # writes that one new task costs its turn: it is created, addressed and placed
@@ -121,7 +122,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         # A dead slot that is about to be filled keeps its history.
         dead = {slot: tasks for slot, tasks in dead.items() if free_before[slot] >= missing}
     elif len(alive) > replicas:
-        victims = {slot: slots[slot] for slot in victim_slots(alive, replicas)}
+        branches = _branches_by_node(tx, service, alive)
+        victims = {slot: slots[slot] for slot in victim_slots(alive, replicas, branches)}
         done = _remove(tx, victims, "scale-down", replicas)
     return _remove(tx, dead, "slot-dead") and done
 
@@ -165,26 +167,48 @@ def _remove(
     return True
 
 
-def victim_slots(alive: dict[int, list[Task]], keep: int) -> list[int]:
+def _branches_by_node(
+    view: Reader, service: Service, alive: dict[int, list[Task]]
+) -> dict[str, tuple[str, ...]]:
+    """Return the values that the nodes of a service have for its placement preferences."""
+    levels = levels_of(service.spec.task.placement.preferences)
+    ids = {task.node_id: None for tasks in alive.values() for task in tasks} if levels else {}
+    nodes = filter(None, map(view.node, ids))
+    return {node.id: tuple([level.value(node) for level in levels]) for node in nodes}
+
+
+def victim_slots(
+    alive: dict[int, list[Task]], keep: int, branches: Mapping[str, tuple[str, ...]] | None = None
+) -> list[int]:
     """Return the slots to remove so that ``keep`` remain, in ascending order.
 
     Slots without exactly one placed task are removed first, then the slots on the nodes with most
     of the service's tasks. Ties are broken by removing slots without a running task first, then
     slots with high numbers.
+
+    ``branches`` has each node's values for the placement preferences. If there are any, the fullest
+    branch loses a slot before the fullest node does, and a slot whose task is being replaced counts
+    on the node of its newest task.
     """
     ordered = sorted(alive, key=lambda slot: (not _is_running(alive[slot]), slot))
-    tasks_per_node: dict[str, int] = {}
-    rank: dict[int, tuple[bool, int]] = {}
+    paths: dict[int, tuple[str, ...]] = {}  # from the outermost branch to the node
     for slot in ordered:
-        tasks = alive[slot]
-        if len(tasks) == 1 and tasks[0].node_id:
-            node_id = tasks[0].node_id
-            tasks_per_node[node_id] = tasks_per_node.get(node_id, 0) + 1
-            rank[slot] = (False, tasks_per_node[node_id])
-        else:
-            rank[slot] = (True, 0)
-    ordered.sort(key=lambda slot: rank[slot])
-    return sorted(ordered[keep:])
+        placed = [task for task in alive[slot] if task.node_id]
+        if branches and placed:
+            node_id = max(placed, key=lambda task: task.created_at).node_id
+            paths[slot] = (*branches.get(node_id, ()), node_id)
+        elif len(placed) == len(alive[slot]) == 1:
+            paths[slot] = (placed[0].node_id,)
+    kept = list(paths)
+    for depth in range(max(map(len, paths.values()), default=0), 0, -1):
+        # The first slot of every branch comes before the second slot of any, and so on.
+        counts: dict[tuple[str, ...], int] = {}
+        rank: dict[int, int] = {}
+        for slot in kept:
+            branch = paths[slot][:depth]
+            rank[slot] = counts[branch] = counts.get(branch, 0) + 1
+        kept.sort(key=rank.__getitem__)
+    return sorted([*kept, *(slot for slot in ordered if slot not in paths)][keep:])
 
 
 def _is_running(tasks: Iterable[Task]) -> bool:

@@ -3,8 +3,8 @@
 The successor is created at once, in the same slot, with the desired state READY, so that it is
 placed and prepared during the restart delay, which grows with the number of failures in a row
 (:mod:`pyswarm.model.backoff`). It starts (desired state RUNNING, or COMPLETE for a job) when the
-delay is over and the old task has stopped. It does not wait for a task on a dead node, nor for any
-task longer than a minute after the successor was created or taken over by an update.
+delay is over and the old task has stopped. It does not wait for a task on a dead node, nor for a
+task that its node has failed to kill a minute after the end of its grace period.
 
 All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the end of the delay, and
 ``replaces`` is the task to wait for. The slot keeps its reserved resources meanwhile
@@ -15,7 +15,7 @@ ended by themselves, so a drain or the loss of a node uses up no attempt.
 The first tasks of a service that starts after other services wait in the same way (see
 ``depends_on``).
 
-If a drain's order is start-first, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
+If a drain is start-first or paced, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
 
 A completed job task is not restarted. A global service's task is restarted on its own node, unless
 the node accepts no tasks or no longer fits.
@@ -26,16 +26,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.env import Rng
-from pyswarm.model.backoff import crash_counts_until, failures_in_row
+from pyswarm.model.backoff import crash_counts_until, ended_by_itself, failures_in_row
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
-from pyswarm.orchestrator.approval import service_for_successor
+from pyswarm.model.stopping import grace_period_of
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.fit import meets_constraints, neighbours_fit
+from pyswarm.orchestrator.gangs import prepare_successor, stop_rest_of_gang
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap
 from pyswarm.orchestrator.task import (
@@ -48,10 +49,11 @@ from pyswarm.orchestrator.task import (
     is_unplaced,
     is_wanted,
     new_task,
+    outlasts_drain,
     resources_to_keep,
     should_restart,
+    successor_origin,
     tasks_of_slot,
-    waits_for_successor,
     with_desired,
 )
 from pyswarm.scheduler.failures import failures_to_record
@@ -144,10 +146,10 @@ class Restarts:
         if service is None:
             return  # the reaper removes it
         node = tx.node(task.node_id) if task.node_id else None
-        if waits_for_successor(tx, service, task, node):
+        if outlasts_drain(tx, service, task, node):
             return  # `moves` replaces it
         if has_ended(task) or (task.node_id and is_invalid_node(node)):
-            self._restart(tx, service, task, now, rng)
+            restart(tx, service, task, now, rng)
         elif task.desired_state is TaskState.READY:
             desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
             tx.update(with_desired(task, desired), because("start"))
@@ -167,63 +169,73 @@ class Restarts:
         if old is None or has_stopped(old, tx):
             return True
         if not is_wanted(old):  # a gang's update stops the old task only once its successor fits
-            until = _waits_since(task) + OLD_TASK_TIMEOUT
+            until = _waits_since(task) + grace_period_of(old) + OLD_TASK_TIMEOUT
             if now >= until:
                 return True
             self._delays.set(task.id, until)
         self._waiting.setdefault(task.replaces, {})[task.id] = None
         return False
 
-    def _restart(self, tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
-        """Shut the task down, and create its successor if the policy wants one."""
-        node = tx.node(task.node_id) if task.node_id else None
-        if not _is_policy_applicable(service, task, node):
-            return
-        code = ("task-ended", str(task.state)) if has_ended(task) else ("node-lost", task.node_id)
-        ended = tx.update(with_desired(task, TaskState.SHUTDOWN), because(*code))
-        if not _allows_successor(tx, service, node):
-            return
-        siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
-        if task.job_iteration is not None:
-            siblings = [other for other in siblings if other.job_iteration == task.job_iteration]
-        kept_room = resources_to_keep(tx, [task])
-        if (existing := _successor(tx, service, siblings)) is not None:
-            if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
-                tx.update(replace(existing, kept_room=kept_room), because(*code))
-            return
-        if not should_restart(ended, siblings):
-            return
-        drained = node is not None and node.spec.availability is Availability.DRAIN
-        stopped = has_stopped(ended, tx)
-        # Failures of another spec do not count.
-        is_current = task.spec_version == service.spec_version
-        failed = failures_in_row(task) if is_current else 0
-        delay = 0.0 if drained else restart_delay(task.spec.restart, failed)
-        successor = new_task(
-            tx,
-            service_for_successor(service, task, tx),
-            rng,
-            slot=task.slot,
-            node_id=task.node_id if is_pinned(service) else "",
-            desired=TaskState.READY,
-            origin=TaskOrigin.RESTARTED,
-            start_after=now + delay,
-            replaces="" if stopped else task.id,
-            failures=()
-            if is_pinned(service)
-            else failures_to_record(siblings, service.spec_version, now),
-            failed_before=failed,
-            crash_counts_until=crash_counts_until(task) if is_current else 0.0,
-            succeeds=[task],
-            kept_room=kept_room,
-        )
-        reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
-        tx.create(successor, because(*reason))
+
+def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
+    """Shut the task down, and create its successor if the policy wants one."""
+    node = tx.node(task.node_id) if task.node_id else None
+    if not _is_policy_applicable(service, task, node):
+        return
+    code = ("task-ended", str(task.state)) if has_ended(task) else ("node-lost", task.node_id)
+    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), because(*code))
+    if not _allows_successor(tx, service, node):
+        return
+    siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
+    if task.job_iteration is not None:
+        siblings = [other for other in siblings if other.job_iteration == task.job_iteration]
+    template = prepare_successor(tx, service, task)
+    siblings = [other for other in siblings if tx.task(other.id) is not None]
+    kept_room = resources_to_keep(tx, [task])
+    if (existing := _successor(tx, service, siblings)) is not None:
+        if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
+            tx.update(replace(existing, kept_room=kept_room), because(*code))
+        return
+    if not should_restart(ended, siblings):
+        if not ended_by_itself(task):
+            stop_rest_of_gang(tx, service, ended)
+        return
+    is_planned = node is not None and (
+        node.spec.availability is Availability.DRAIN or node.state is NodeState.DISCONNECTED
+    )
+    stopped = has_stopped(ended, tx)
+    # Failures of another spec do not count.
+    is_current = task.spec_version == service.spec_version
+    failed = failures_in_row(task) if is_current else 0
+    delay = 0.0 if is_planned else restart_delay(task.spec.restart, failed)
+    origin = successor_origin(task, service)
+    successor = new_task(
+        tx,
+        template,
+        rng,
+        slot=task.slot,
+        node_id=task.node_id if is_pinned(service) else "",
+        desired=TaskState.READY,
+        origin=origin,
+        start_after=now + delay,
+        replaces="" if stopped and origin is TaskOrigin.RESTARTED else task.id,
+        failures=()
+        if is_pinned(service)
+        else failures_to_record(siblings, service.spec_version, now),
+        failed_before=failed,
+        crash_counts_until=crash_counts_until(task) if is_current else 0.0,
+        succeeds=[task],
+        kept_room=kept_room,
+    )
+    reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
+    tx.create(successor, because(*reason))
 
 
 def _waits_since(task: Task) -> float:
-    """Return when the task began to wait; an update may have taken over an older task."""
-    return task.start_after if task.origin is TaskOrigin.UPDATED else task.created_at
+    """Return when the task's predecessor was told to stop. An update or a drain may have done that
+    after the task was created."""
+    is_later = task.origin is TaskOrigin.UPDATED or task.takes_over
+    return task.start_after if is_later else task.created_at
 
 
 def _is_over(task: Task) -> bool:

@@ -16,8 +16,12 @@ until a new task has run for a few seconds.
 A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
 of the new spec at once, outside ``parallelism``, and the update does not wait for it. A busy slot
 does block the update when its new task cannot be placed, because the new spec may fit nowhere, and
-continuing would stop every task. If the slot's previous node was drained or lost, the slot becomes
-UNPLACED instead.
+continuing would stop every task. If the slot's previous node was lost, or drained in a way that
+would have stopped its task anyway, the slot becomes UNPLACED instead.
+
+A stop-first update also draws on the service's budget (:mod:`~pyswarm.orchestrator.budget`), and
+shares its parallelism with graceful drains. When the budget is used up, the update starts only
+slots that serve nobody.
 
 All of this is read from the tasks, so a new leader continues where the previous leader stopped,
 with the same deadlines. A task that this update created has the origin UPDATED, the service's spec
@@ -33,11 +37,21 @@ from heapq import heapify, heappop, heappush
 import attrs
 
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
+from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
+from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import UpdateConfig
-from pyswarm.model.states import Availability, FailureAction, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.states import (
+    Availability,
+    FailureAction,
+    TaskOrigin,
+    TaskState,
+    UpdateOrder,
+    UpdateState,
+)
 from pyswarm.orchestrator.approval import awaits_approval
+from pyswarm.orchestrator.budget import current_budget
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.task import (
@@ -116,12 +130,23 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
     return status.slots_done, status.slots_total
 
 
-def _lost_its_node(task: Task, reader: Reader) -> bool:
-    """Return whether a new task is unplaced because its predecessor's node was drained or lost."""
+def _lost_its_node(task: Task, service: Service, reader: Reader) -> bool:
+    """Return whether a new task is unplaced because its predecessor's node was drained or lost, so
+    that the slot would be empty without the update too."""
     old = reader.task(task.replaces) if task.state is TaskState.PENDING and task.err else None
-    return (
-        old is not None and has_stopped(old, reader) and is_invalid_node(reader.node(old.node_id))
-    )
+    if old is None or not has_stopped(old, reader):
+        return False
+    node = reader.node(old.node_id)
+    if node is not None and is_draining(node) and not is_global(service):
+        return not (starts_first(node, service) or paces(node, service))
+    return is_invalid_node(node)
+
+
+def _is_drained_gracefully(tasks: list[Task], reader: Reader) -> bool:
+    """Return whether a slot is unavailable because a graceful drain has stopped its task."""
+    if any(task.takes_traffic for task in tasks):
+        return False
+    return any(is_graceful(reader.node(task.node_id)) for task in tasks if task.node_id)
 
 
 def _trial_seconds(service: Service, config: UpdateConfig) -> float:
@@ -150,9 +175,12 @@ class Rollout:
     __slots__ = (
         "_delayed",
         "_dirty",
+        "_drained",
         "_heap",
+        "_is_gang",
         "_new",
         "_pause_after",
+        "_restoring",
         "_trial_s",
         "_trials",
         "_unplaced",
@@ -174,6 +202,9 @@ class Rollout:
         self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
         self._pause_after = pause_after(service.spec) if awaits_approval(service) else 0
         self._new: dict[Key, None] = {}  # slots of the new spec, as long as the update may pause
+        self._drained: dict[Key, None] = {}  # slots that a graceful drain has made unavailable
+        self._is_gang = policy_of(service.spec).is_gang
+        self._restoring: dict[Key, None] = {}  # lost members of a gang that keep their old spec
         slots: dict[Key, list[Task]] = {}
         for task in reader.tasks_of_service(service.id):
             slots.setdefault(slot_key(task), []).append(task)
@@ -209,6 +240,12 @@ class Rollout:
         self.up.pop(key, None)
         self._delayed.discard(key)
         self._trials.discard(key)
+        self._drained.pop(key, None)
+        self._restoring.pop(key, None)
+        if len(tasks) > 1 and _is_drained_gracefully(tasks, reader):
+            self._drained[key] = None
+        if self._is_gang and any(map(self._restores_gang, tasks)):
+            phase, self._restoring[key] = SlotPhase.BUSY, None
         if phase is SlotPhase.DIRTY:
             self._dirty[key] = _order_of(key, reader)
         elif phase is SlotPhase.UNPLACED:
@@ -226,6 +263,13 @@ class Rollout:
             version = self.service.spec_version
             if phase is not SlotPhase.DIRTY and any(t.spec_version == version for t in tasks):
                 self._new[key] = None
+
+    def _restores_gang(self, task: Task) -> bool:
+        """Return whether a task brings a lost member of a gang back with its old spec, and does not
+        run yet; see :mod:`~pyswarm.orchestrator.gangs`."""
+        is_old = task.spec_version != self.service.spec_version
+        is_starting = is_wanted(task) and task.state < TaskState.RUNNING and not task.failed_before
+        return is_old and is_starting and task.created_at > self.started_at
 
     def _is_on_trial(self, task: Task) -> bool:
         return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
@@ -246,7 +290,8 @@ class Rollout:
                     return SlotPhase.UP, running_since
                 return SlotPhase.UP, max(running_since, task.start_after)
             if is_wanted(task):
-                return SlotPhase.UNPLACED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
+                is_lost = _lost_its_node(task, self.service, reader)
+                return SlotPhase.UNPLACED if is_lost else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
         if len(live) > 1:  # a moving task and its successor count as one
             ids = {task.id for task in live}
@@ -293,8 +338,9 @@ class Rollout:
         assert self.settings.monitor is not None
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
 
-    def next_slot(self, now: float) -> Key | None:
-        """Return the first dirty slot; None if there is none, or ``parallelism`` is reached.
+    def next_slot(self, now: float, reader: Reader) -> Key | None:
+        """Return the first dirty slot that may start; None if there is none, or ``parallelism`` is
+        reached.
 
         If all slots are unplaced, the first slot is started like a dirty slot, so that the update
         monitors at least one task of the new spec.
@@ -303,13 +349,26 @@ class Rollout:
         parallelism = self.settings.parallelism
         if parallelism and len(self.busy) + len(self._delayed) >= parallelism:
             return None
-        if self.is_paused_for_approval or self._trial_ends_at(now) is not None:
+        if self.is_paused_for_approval or self._restoring or self._trial_ends_at(now) is not None:
             return None
         while self._heap:
             if self._dirty.get(key := self._heap[0][1]) == self._heap[0]:
-                return key
+                return self._first_within_budget(key, reader)
             heappop(self._heap)
         return None if self.busy or self.up else next(iter(self.unplaced_slots()), None)
+
+    def _first_within_budget(self, first: Key, reader: Reader) -> Key | None:
+        """Return the first dirty slot whose tasks the budget allows to stop."""
+        if self.settings.order is UpdateOrder.START_FIRST:
+            return first
+        budget = current_budget(reader, self.service, is_graceful=bool(self._drained))
+        if budget is None or budget.left:
+            return first
+        for _, key in sorted(self._dirty.values()):
+            tasks = reader.tasks_of_slot(self.service.id, *key)
+            if budget.allows_stopping(task for task in tasks if self.outdated(task, reader)):
+                return key
+        return None
 
     def unplaced_slots(self) -> list[Key]:
         """Return the UNPLACED slots, in the order of the update."""

@@ -35,6 +35,7 @@ from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
 from pyswarm.orchestrator.backlog import service_order
+from pyswarm.orchestrator.budget import current_budget
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.rollbacks import rollback_record
@@ -72,7 +73,7 @@ def admit_unchanged(tx: Transaction, service: Service) -> Service:
 class Updates:
     """Replaces outdated tasks with tasks of their service's current spec."""
 
-    __slots__ = ("_admit", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
+    __slots__ = ("_admit", "_deadlines", "_due", "_held", "_rollouts", "_touched", "_unread")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
@@ -81,6 +82,7 @@ class Updates:
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
+        self._held: dict[str, None] = {}  # gangs in which an old task waits only for the budget
         self._deadlines: Deadlines[str] = Deadlines()
 
     @classmethod
@@ -108,6 +110,8 @@ class Updates:
                 self._on_service(change)
             elif change.kind == "node":
                 self._on_node(tx, change)
+            if self._held and change.kind != "task":
+                self._due |= self._held
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
         for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
@@ -144,6 +148,8 @@ class Updates:
         may_have_room = task.desired_state is TaskState.READY and task.origin is TaskOrigin.UPDATED
         if has_started or may_have_room or task.service_id in self._rollouts:
             self._touch(task)
+        elif task.service_id in self._held:
+            self._due[task.service_id] = None
 
     def _on_deletion(self, tx: Transaction, deleted: Task) -> None:
         """Compare the service again if an older task, of another spec, now represents the slot of
@@ -179,6 +185,7 @@ class Updates:
         self._rollouts.pop(service_id, None)
         self._unread.pop(service_id, None)
         self._touched.pop(service_id, None)
+        self._held.pop(service_id, None)
         self._due.pop(service_id, None)
         self._deadlines.discard(service_id)
 
@@ -199,7 +206,9 @@ class Updates:
                 self._due[service_id] = None
                 return True
             touched = {slot_key(task): None for task in tasks}
-        _stop_outdated(tx, service, touched)
+        self._held.pop(service_id, None)
+        if held := _stop_outdated(tx, service, touched):
+            self._touched[service_id], self._held[service_id] = held, None
         rollout = self._current_rollout(tx, service, touched, now)
         if rollout is None:
             self._rollouts.pop(service_id, None)
@@ -208,7 +217,7 @@ class Updates:
         if not _count_failures(tx, rollout, touched, self._admit):
             return True  # paused or rolling back: the service changed, so it is due again
         taken: dict[Key, None] = {}
-        while (key := rollout.next_slot(now)) is not None and key not in taken:
+        while (key := rollout.next_slot(now, tx)) is not None and key not in taken:
             if tx.room <= 0:
                 return False
             taken[key] = None
@@ -359,10 +368,11 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     return len(wanted) == count
 
 
-def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> None:
-    """Shut down old tasks in slots where a task of the new spec now runs beside them."""
-    outdated = Outdated(service)
-    for key in keys:
+def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> dict[Key, None]:
+    """Shut down old tasks in slots where a task of the new spec now runs beside them. Return the
+    slots of a gang whose old tasks wait for the budget."""
+    outdated, held = Outdated(service), dict[Key, None]()
+    for key in sorted(keys):
         tasks = [task for task in tx.tasks_of_slot(service.id, *key) if is_wanted(task)]
         if len(tasks) < 2:
             continue
@@ -374,7 +384,8 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             and not outdated(task, tx)
         ]
         if not running:
-            _stop_predecessors(tx, service, tasks)
+            if not _stop_predecessors(tx, service, tasks):
+                held[key] = None
             _stop_superseded(tx, tasks, outdated)
             continue
         newest = max(running, key=lambda task: task.created_at)
@@ -389,6 +400,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             if is_replaced:
                 reason = because("update-old-task", newest.id)
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
+    return held
 
 
 def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:
@@ -451,19 +463,24 @@ def _stops_only_with_room(view: Reader, service: Service) -> bool:
     return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
 
 
-def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> None:
+def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> bool:
     """Stop the tasks of a gang whose successors, among the slot's live ``tasks``, have a node or a
-    reservation."""
+    reservation. Return False if the budget does not allow that yet."""
     for task in tasks:
         old = [other for other in tasks if other.id == task.replaces]
         has_room = bool(task.reserved_on) or task.state > TaskState.PENDING
+        if task.takes_over:
+            continue  # `moves` stops the old task
         if old and not has_ended(task) and (has_room or not _stops_only_with_room(tx, service)):
+            if (budget := current_budget(tx, service)) and not budget.allows_stopping(old):
+                return False
             _stop(tx, old, task)
             if task.desired_state is TaskState.READY:  # the time limit for the stop begins now
                 slot = tx.tasks_of_slot(service.id, *slot_key(task))
                 slowest = predecessor((other for other in slot if other.id != task.id), tx)
                 waiting = replace(task, start_after=tx.now, replaces=slowest or task.replaces)
                 tx.update(waiting, because("update-slot", task.slot))
+    return True
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:

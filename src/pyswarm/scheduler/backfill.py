@@ -17,6 +17,7 @@ of resources.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import chain
 
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
@@ -74,6 +75,7 @@ class Backfill:
                 group.counts = self._counts
                 if task.id in self.reservations:
                     continue
+                self._note_full_labels(group)
                 info = state.by_id.get(task.node_id) or state.node_set_aside_for(task)
                 if (
                     info is None or not self._try_reserve(info, group, task, since)
@@ -81,6 +83,7 @@ class Backfill:
                     remaining.setdefault(group, []).append(task)
             for group, tasks in remaining.items():
                 tasks.reverse()
+                self._note_full_labels(group)
                 for needs_services, _, index in self._ranked(group):
                     if not tasks or (needs_services and since == NEVER):
                         break
@@ -88,6 +91,9 @@ class Backfill:
                         state.node_at(index), group, tasks[-1], since
                     ):
                         tasks.pop()
+
+    def _note_full_labels(self, group: TaskGroup) -> None:
+        self._state.note_full_labels(group, chain.from_iterable(self._taken.values()))
 
     def may_gain_room(self, info: NodeInfo, shape: Shape) -> bool:
         """Return whether a task of this shape may fit on a node once the expected tasks there

@@ -74,7 +74,8 @@ class Contention(GroupPlacement):
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
     ) -> None:
         """Place the tasks of a group that are ahead of ``rival``, up to ``limit`` decisions."""
-        is_simple = len(group.tasks) == 1 and not self._has_plugins and not group.policy.affinities
+        has_rules = self._has_plugins or group.policy.affinities or group.policy.max_replicas_per
+        is_simple = len(group.tasks) == 1 and not has_rules
         if is_simple and self._place_one(group, decisions):
             return
         tasks: Iterable[Task] = group.in_order().values()
@@ -277,6 +278,8 @@ class Contention(GroupPlacement):
                 placeholders = self._backfill(waiting if policy.is_gang else waiting[:1], own)
         for group in groups:
             group.counts = self.counts_of(group.service_id)
+            if group.tasks:
+                self.note_full_labels(group)
         self._record_reservations(groups, placeholders, decisions)
         if waiting and not placeholders and not own:
             self._note_refusal(*waiting[0])
@@ -305,7 +308,7 @@ class Contention(GroupPlacement):
 
     def _is_plain(self, group: TaskGroup) -> bool:
         """Return whether the shape of a group is all that decides which nodes can take it."""
-        if group.policy.is_gang or group.max_replicas:
+        if group.policy.is_gang or group.has_limits:
             return False
         return self.reservations.owners.keys().isdisjoint(group.tasks)
 
@@ -368,7 +371,7 @@ class Contention(GroupPlacement):
         can use its room when it ends.
         """
         group, task = waiting[0]
-        is_unique = group.policy.is_gang or group.max_replicas or self.filters or task.node_id
+        is_unique = group.policy.is_gang or group.has_limits or self.filters or task.node_id
         kind = (group.shape, group.policy.priority)
         if not is_unique and self.reservations.is_in_force(self._first_jobs.get(kind, "")):
             return {}
@@ -406,7 +409,7 @@ class Contention(GroupPlacement):
             extended = extended | search.reservations
             # Equal tasks that wait only for jobs never look for a better node.
             group.keeps_reservations = (
-                not (placeholders or own or search.awaits_services or group.max_replicas)
+                not (placeholders or own or search.awaits_services or group.has_limits)
                 and group.oldest == len(group.tasks)
                 and all(task.created_at == since for task in group.tasks.values())
             )

@@ -278,6 +278,30 @@ class MaxReplicasFilter:
         return f"{node.name} has {number} of at most {limit} of the service"
 
 
+class LabelLimitFilter:
+    """Passes nodes whose label values have fewer replicas than ``max_replicas_per`` allows."""
+
+    name = "max replicas per label"
+
+    def __init__(self, labels: str = "label") -> None:
+        self._labels = labels
+
+    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
+        limits = group.policy.max_replicas_per if group.full else ()
+        return not any((label, node.labels.get(label, "")) in group.full for label, _ in limits)
+
+    def explain(self, nodes: int) -> str:
+        return f"max replicas per {self._labels} limit reached"
+
+    def missing(self, node: NodeInfo, group: TaskGroup) -> str:
+        return "; ".join(
+            f"{node.name} has {f'{label}={value}' if value else f'no label {label}'}, where "
+            f"max_replicas_per allows no more than {quantity(limit, 'replica')}"
+            for label, limit in group.policy.max_replicas_per
+            if (label, value := node.labels.get(label, "")) in group.full
+        )
+
+
 FILTERS: tuple[Filter, ...] = (
     ReadyFilter(),
     ResourceFilter(),
@@ -287,6 +311,7 @@ FILTERS: tuple[Filter, ...] = (
     HostPortFilter(),
     TaintFilter(),
     MaxReplicasFilter(),
+    LabelLimitFilter(),
 )
 """The built-in filters, in Swarm's order."""
 

@@ -1,8 +1,8 @@
 """Groups of tasks that are placed together: pending tasks of one service and spec version.
 
 Filters and strategies get the group instead of a task, because they usually treat all its tasks
-alike. Where the tasks must be treated differently, as with sticky slots or a plug-in that reads the
-slot, each task forms its own group.
+alike. Where the tasks must be treated differently, as with sticky slots, limits per label or a
+plug-in that reads the slot, each task forms its own group.
 
 This module also defines the order of the queue (:data:`Turn`), which contains nothing random.
 """
@@ -83,6 +83,8 @@ class TaskGroup:
         "policy",
         "keeps_reservations",
         "cluster",
+        "full",
+        "replaced",
         "_name",
     )
 
@@ -105,6 +107,11 @@ class TaskGroup:
         if placement.preferences:
             self.levels = levels_of(placement.preferences)
         self.counts: dict[int, int] = counts  # active tasks of the service, by node index
+        self.full: tuple[tuple[str, str], ...] = ()
+        """The node labels and values at which other slots have reached ``max_replicas_per``."""
+        self.replaced: tuple[int, ...] = ()
+        """The node index of each active task that has a successor. Placement preferences do not
+        count these tasks."""
         self.tasks: dict[str, Task] = {task.id: task}
         self.sorted: bool = True
         self.age: float = queue_time(task) if task.queued_at else task.created_at
@@ -144,6 +151,11 @@ class TaskGroup:
     def turn(self) -> Turn:
         """The position of the group's first task in the queue; the smallest is served first."""
         return (-self.policy.priority, self.age, self._name, self.key)
+
+    @property
+    def has_limits(self) -> bool:
+        """Whether the service limits its replicas per node or per label."""
+        return bool(self.max_replicas or self.policy.max_replicas_per)
 
     def count_on(self, node: NodeInfo) -> int:
         """Return the number of active tasks of the service on ``node``."""

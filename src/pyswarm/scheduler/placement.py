@@ -38,7 +38,8 @@ from pyswarm.scheduler.strategy import (
     place_by_score,
     strategy_of,
 )
-from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejection
+from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.verdicts import LABEL_LIMITS, PASSES, REPLICAS, Verdicts, first_rejection
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
@@ -129,6 +130,7 @@ class GroupPlacement(Rankings):
         if group is None:
             group = self.new_group(self.key_of(task), task)
         group.counts = self.services.get(task.service_id, {})
+        self.note_full_labels(group)
         return group
 
     def rejected_by(self, info: NodeInfo, group: TaskGroup) -> Filter | None:
@@ -138,13 +140,15 @@ class GroupPlacement(Rankings):
             return FILTERS[verdict]
         if group.max_replicas and not FILTERS[REPLICAS].check(info, group):
             return FILTERS[REPLICAS]
+        if group.full and not FILTERS[LABEL_LIMITS].check(info, group):
+            return FILTERS[LABEL_LIMITS]
         for plugin in self.guarded_filters:
             if not plugin.check(info, group):
                 return plugin
         return None
 
     def has_room(self, info: NodeInfo, group: TaskGroup) -> bool:
-        """Return whether a node passes all filters but the limit of replicas per node."""
+        """Return whether a node passes all filters but the limits of replicas."""
         passes = first_rejection(info, group.shape) == PASSES
         return passes and all(plugin.check(info, group) for plugin in self.guarded_filters)
 
@@ -235,7 +239,8 @@ class GroupPlacement(Rankings):
         new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
         del self.waiting[task.id]
         self.close(group)
-        if shape is self.plain and not self.trees and not self.on_neighbours:  # track(), inlined
+        is_indexed = self.trees or self.on_neighbours or key[0] in self._task_ids
+        if shape is self.plain and not is_indexed:  # track(), inlined
             self.tasks[new.id] = info.tasks[new.id] = new
             info.active_tasks += 1
             if counts is None:
@@ -253,7 +258,11 @@ class GroupPlacement(Rankings):
         shape = group.shape
         if self.filters and not self._watches_load:
             group.shape = self._filtered(group, self.guarded_filters, self._filter_reads)
-        if self._watches_load or group.policy.affinities or self._has_read_more():
+        if group.policy.max_replicas_per:
+            self.note_full_labels(group)
+        if group.levels:
+            group.replaced = self.replaced_by(tasks)
+        if self._watches_load or group.policy.affinities or group.full or self._has_read_more():
             placed = self._place_by_score(group, tasks, decisions)
         elif self.spreads:
             placed = self._spread(group, tasks, decisions)
@@ -261,7 +270,7 @@ class GroupPlacement(Rankings):
             placed = self._place_by_shape(group, tasks, decisions)
         else:
             placed = self._place_by_score(group, tasks, decisions)
-        group.shape = shape
+        group.shape, group.replaced = shape, ()
         if not group.counts:
             del self.services[group.key[0]]
         if not group.tasks:
@@ -345,12 +354,19 @@ class GroupPlacement(Rankings):
                 return placed
         view = self._view(group, penalties or NO_PENALTIES)
         shape = group.shape
+        if isinstance(view, Tree):
+            for index in group.replaced:
+                view.count(index, -1)
+                view.refresh(index)
         for task in tasks[placed:]:
             info = view.top()
             if info is None:
                 break
             self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)
             placed += 1
+        if isinstance(view, Tree):
+            for index in group.replaced:
+                view.count(index, 1)
         return placed
 
     def _from_pool(

@@ -14,7 +14,8 @@ names are optional::
                    "reserve_cpu", "reserve_memory", "generic", "max_replicas_per_node",
                    "ports": ["8500:80/tcp@host"], "platforms": ["linux/amd64"], "log_driver",
                    "volume_drivers": [NAME], "network_drivers": [NAME], "labels", "priority",
-                   "gang", "sticky", "tolerations", "affinities": {CONSTRAINT: WEIGHT}}],
+                   "gang", "sticky", "tolerations", "affinities": {CONSTRAINT: WEIGHT},
+                   "max_replicas_per": {LABEL: N}, "max_unavailable"}],
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
@@ -206,6 +207,8 @@ SERVICE_KEYS: dict[str, Callable[[Place], Any]] = {
     "sticky": Place.flag,
     "tolerations": Place.texts,
     "affinities": Place.labels,
+    "max_replicas_per": Place.labels,
+    "max_unavailable": Place.text,
     **TASK_KEYS,
 }
 NODE_KEYS: dict[str, Callable[[Place], Any]] = {

@@ -5,9 +5,12 @@ task then fits, those tasks are put back one by one, starting with the highest p
 it still fits. The rest are the victims, and each victim is exchanged for a smaller task if that
 frees enough room. A gang is one victim, which frees room on all its nodes.
 
-The best node is the node whose most important victim has the lowest priority, so a node that needs
-no victims comes first. Ties are broken by the service's placement preferences, recent failures and
-affinities, the number of victims, their size, and the strategy.
+A victim is *protected* if stopping it would exceed its service's budget. Protected tasks are put
+back before all others, and a node that needs such a victim is used only if no other node has room.
+
+Apart from that, the best node is the node whose most important victim has the lowest priority, so a
+node that needs no victims comes first. Ties are broken by the service's placement preferences,
+recent failures and affinities, the number of victims, their size, and the strategy.
 
 When all tasks have room, every victim whose room turned out not to be needed is spared.
 """
@@ -19,16 +22,21 @@ from heapq import heappop, heappush, nsmallest
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from pyswarm.model.budgets import Budget
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
+from pyswarm.scheduler.filters import FILTERS
 from pyswarm.scheduler.group import TaskGroup, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
 from pyswarm.scheduler.strategy import BinPack, paths_of
+from pyswarm.scheduler.verdicts import REPLICAS
 
 NO_VICTIM = -(1 << 62)  # below every priority
+OVER_BUDGET = 1 << 40  # added to the priority of a protected victim; above every priority
 _RANK = attrgetter("rank")
+_LIMITS = FILTERS[REPLICAS:]
 
 Waiting = Sequence[tuple[TaskGroup, Task]]
 Size = tuple[int, int, int]  # thousandths of generic resources, nano-CPUs and bytes
@@ -38,7 +46,7 @@ Branch = tuple[tuple[str, ...], ...]
 class Victim(NamedTuple):
     """Tasks that stop together: a single task, or all tasks of a gang."""
 
-    priority: int
+    priority: int  # includes OVER_BUDGET if the victim is protected
     tasks: tuple[Task, ...]
     size: Size
 
@@ -90,7 +98,8 @@ class Preemption:
         self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
         self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
         self._gangs: dict[str, Victim] = {}
-        self._has_seen_gang = False
+        self._budgets: dict[str, Budget | None] = {}
+        self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
         self._packs = type(state.strategy) is BinPack
 
     def search(self, waiting: Waiting, own_nodes: Iterable[NodeInfo]) -> None:
@@ -116,6 +125,7 @@ class Preemption:
         remaining: dict[TaskGroup, list[Task]] = {}
         for group, task in waiting:
             group.counts = self._counts
+            state.note_full_labels(group, self.reservations.values())
             info = state.node_set_aside_for(task)
             room = self._room(info, group, may_preempt=False) if info is not None else None
             if room is not None and self._is_below_replica_limit(room.node, group):
@@ -132,6 +142,7 @@ class Preemption:
         rooms: dict[int, Room | None] = {}
         levels: dict[tuple[str, ...], int] = {}
         offers = 0
+        state.note_full_labels(group, self.reservations.values())
 
         def offer(index: int, room: Room | None) -> None:
             nonlocal offers
@@ -149,7 +160,12 @@ class Preemption:
 
         for index, room in self._rooms(group, tasks[0].node_id, len(tasks)).items():
             offer(index, room)
-        for index, count in self._counts.items() if group.levels else ():
+        replaced = (
+            [(index, -1) for index in state.replaced_by(tasks)]
+            if group.levels and not self._own
+            else []
+        )
+        for index, count in (*self._counts.items(), *replaced) if group.levels else ():
             for path in paths_of(group, state.node_at(index)):
                 levels[path] = levels.get(path, 0) + count
         for task in tasks:
@@ -177,8 +193,8 @@ class Preemption:
         shared_search = Preemption(state, self._priority)
 
         def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
-            shared_search._has_seen_gang = False  # what a gang costs depends on its other nodes
-            return shared_search._room(info, group), not shared_search._has_seen_gang
+            shared_search._is_volatile = False
+            return shared_search._room(info, group), not shared_search._is_volatile
 
         answers: NodeAnswers[Room] = state._answers_for("rooms", group)
         cached = answers.catch_up(state, evaluate)
@@ -186,18 +202,21 @@ class Preemption:
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
         rooms: dict[int, Room | None] = {}
-        if has_preferences or not (state.spreads or self._packs):
+        if has_preferences or group.full or not (state.spreads or self._packs):
             rooms |= cached
         else:  # `Room.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
             rooms |= {
                 room.node.index: room for room in nsmallest(count, cached.values(), key=_RANK)
             }
+            victims = (victim for room in rooms.values() if room for victim in room.victims)
+            if any(state.policy(victim.tasks[0].service_id).budget for victim in victims):
+                rooms |= cached  # each such victim may make the other rooms worse
             rooms |= {index: cached.get(index) for index in self._counts}
         return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
 
     def _is_below_replica_limit(self, info: NodeInfo, group: TaskGroup) -> bool:
-        return not group.max_replicas or group.count_on(info) < group.max_replicas
+        return not group.has_limits or all(limit.check(info, group) for limit in _LIMITS)
 
     def _take(self, group: TaskGroup, task: Task, room: Room) -> dict[int, None]:
         """Give a room to a task; return the indexes of the nodes that this changes."""
@@ -215,6 +234,9 @@ class Preemption:
         self.victims.append(victim)
         self._stopped |= dict.fromkeys(task.id for task in victim.tasks)
         nodes = self._nodes_of(victim)
+        service_id = victim.tasks[0].service_id
+        if self._state.policy(service_id).budget:  # its other tasks may be protected now
+            nodes |= dict.fromkeys(self._state.counts_of(service_id))
         self._changed |= nodes
         return nodes
 
@@ -249,12 +271,36 @@ class Preemption:
             return None
         candidates = [(self._victim(tasks[0]), tasks) for tasks in lower.values()]
         candidates.sort(key=lambda candidate: _sparing_order(candidate[0]))
-        victims = self._choose(trial, group, candidates)
+        if any(state.policy(tasks[0].service_id).budget for _, tasks in candidates):
+            # The tasks that would be spared last use up the budget first.
+            protected = self._with_protection([victim for victim, _ in reversed(candidates)])
+            marked = [(v, c[1]) for v, c in zip(reversed(protected), candidates, strict=True)]
+            marked.sort(key=lambda candidate: _sparing_order(candidate[0]))
+            victims = self._with_protection(self._choose(trial, group, marked))
+        else:
+            victims = self._choose(trial, group, candidates)
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
         loss = (len(stopped), *size_of(stopped))
         score = state.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
+
+    def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:
+        """Return the victims with the priorities that they have if they stop in this order."""
+        self._is_volatile = True
+        stopped = [task for victim in self.victims for task in victim.tasks]
+        result = []
+        for victim in victims:
+            service_id = victim.tasks[0].service_id
+            if service_id not in self._budgets:
+                self._budgets[service_id] = self._state.budget(service_id)
+            budget, priority = self._budgets[service_id], self._state.policy(service_id).priority
+            stopped += victim.tasks
+            if budget is not None and any(task.takes_traffic for task in victim.tasks):
+                own = (task for task in stopped if task.service_id == service_id)
+                priority += 0 if budget.allows_stopping(own) else OVER_BUDGET
+            result.append(victim._replace(priority=priority))
+        return tuple(result)
 
     def _choose(
         self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
@@ -302,7 +348,7 @@ class Preemption:
         policy = state.policy(service_id)
         if not policy.is_gang:
             return Victim(policy.priority, (task,), size_of((task,)))
-        self._has_seen_gang = True
+        self._is_volatile = True
         if service_id not in self._gangs:
             tasks = tuple(state.room_holders_of(service_id))
             self._gangs[service_id] = Victim(policy.priority, tasks, size_of(tasks))

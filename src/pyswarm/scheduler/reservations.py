@@ -236,6 +236,10 @@ class Reservations:
         self._lifted.pop(task_id, None)
         self._take(RESERVED + task_id)
 
+    def placeholders_of(self, service_id: str) -> list[Task]:
+        """Return the placeholders of a service that are on their nodes."""
+        return [task for task in self._placeholders.values() if task.service_id == service_id]
+
     def is_in_force(self, task_id: str) -> bool:
         """Return whether a task has a reservation that is not lifted."""
         return RESERVED + task_id in self._placeholders

@@ -31,13 +31,20 @@ from pyswarm.model.states import TaskState
 from pyswarm.scheduler import saving
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.contention import Contention
-from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
+from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
 from pyswarm.scheduler.group import TaskGroup, Turn
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
 from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
-from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejection, sentence
+from pyswarm.scheduler.verdicts import (
+    LABEL_LIMITS,
+    PASSES,
+    REPLICAS,
+    Verdicts,
+    first_rejection,
+    sentence,
+)
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 
@@ -207,6 +214,8 @@ class Scheduler(Contention):
             if freed and self._may_reserve(pending, freed):
                 for group in pending.groups.values():
                     self.make_due(group)
+            if self.policies:
+                self._wake_limited(pending, freed)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
@@ -229,6 +238,15 @@ class Scheduler(Contention):
         self._enqueue()
         return freed
 
+    def _wake_limited(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
+        """Queue the groups for which ``max_replicas_per`` may now allow other nodes."""
+        for group in pending.groups.values():
+            if group.policy.max_replicas_per:
+                was_full = group.full
+                self.note_full_labels(group)
+                if group.full != was_full or any(not self.rejected_by(i, group) for i in freed):
+                    self.make_due(group)
+
     def _freed_nodes(self) -> Sequence[NodeInfo]:
         """Return the nodes that may have more room than at the last call, if any task waits."""
         seen, self._seen = self._seen, self.freed.end
@@ -250,7 +268,7 @@ class Scheduler(Contention):
             return False
         return not any(
             self._may_preempt(group)
-            or (key[0] in jobs and (group.max_replicas or group.policy.is_gang))
+            or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
             or (group.policy.is_gang and len(self._groups_of(key[0])) > 1)
             for key, group in self.groups.items()
         )
@@ -440,13 +458,17 @@ class Scheduler(Contention):
     def reason(self, group: TaskGroup, verdicts: Verdicts) -> str:
         """Return Swarm's message for a group that no node can take."""
         own = self.without_own_room(group)
-        if self.filters:
+        if self.filters or group.policy.max_replicas_per:
+            self.note_full_labels(group)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():
                 rejected = self.rejected_by(own.get(info.index, info), group)
                 if rejected is not None:
                     counts[rejected] += 1
-            explanation = sentence(list(counts.items()))
+            numbers = list(counts.items())
+            labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
+            numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])
+            explanation = sentence(numbers)
         else:
             totals = list(verdicts.counts)
             for index, info in own.items():

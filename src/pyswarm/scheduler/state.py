@@ -10,15 +10,16 @@ resources changed; a filter's answer can have changed only for these nodes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
 
 import attrs
 
+from pyswarm.model.budgets import Budget, budget_of
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.model.specs import GlobalJob
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import NodeState, TaskState
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
 from pyswarm.scheduler.failures import Failures, is_failure
@@ -66,6 +67,8 @@ class ClusterState:
         """The ``tasks`` whose node is unknown, by node id."""
         self.services: dict[str, dict[int, int]] = {}
         """The number of active tasks, by service id and node index."""
+        self._task_ids: dict[str, dict[str, None]] = {}
+        """The ids of the ``tasks`` of those services that :meth:`tasks_of` was asked about."""
         self.trees: dict[str, list[Tree]] = {}
         self.plain: Shape = Shape(NO_NEEDS)
         """The shape of tasks without any needs, which most tasks have."""
@@ -125,6 +128,7 @@ class ClusterState:
         """Forget a service's labels and policies. Its tasks are removed separately."""
         self.service_labels.pop(service_id, None)
         self.global_jobs.pop(service_id, None)
+        self._task_ids.pop(service_id, None)
         if service_id in self.policies:
             self.set_policy(service_id, NO_POLICY, ())
 
@@ -190,6 +194,54 @@ class ClusterState:
         room for its slots."""
         active = {task.id: task for task in self.active_tasks_of(service_id)}
         return list((active | self.reservations.holders_of_kept_room(service_id)).values())
+
+    def tasks_of(self, service_id: str) -> list[Task]:
+        """Return the tasks of a service that are on a known node, including stopping tasks."""
+        if (ids := self._task_ids.get(service_id)) is None:
+            tasks = map(self.tasks.__getitem__, self.stopping)
+            stopping = [task for task in tasks if task.service_id == service_id]
+            found = (*self.active_tasks_of(service_id), *stopping)
+            ids = self._task_ids[service_id] = {task.id: None for task in found}
+        return [self.tasks[id] for id in ids]
+
+    def budget(self, service_id: str) -> Budget | None:
+        """Return the state of a service's budget, or None if it has no budget."""
+        if (budget := self.policy(service_id).budget) is None:
+            return None
+        return budget_of(*budget, self.tasks_of(service_id), lambda id: self.by_id[id].node)
+
+    def note_full_labels(self, group: TaskGroup, planned: Iterable[Task] = ()) -> None:
+        """Bring ``group.full`` up to date. ``planned`` has further placeholders of the service.
+
+        The limits count slots, and not the slot of the group's only task, so that a successor may
+        start beside its predecessor. A slot counts wherever it has a task, even one that is
+        stopping, and wherever room is set aside for it.
+        """
+        if not (limits := group.policy.max_replicas_per):
+            return
+        placeholders = self.reservations.placeholders_of(group.service_id)
+        slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
+        for task in (*self.tasks_of(group.service_id), *placeholders, *planned):
+            node, slot = self.by_id[task.node_id].node, (task.slot, task.job_iteration)
+            is_lost = node.state is NodeState.DOWN and task.desired_state > COMPLETE
+            if not is_lost and slot != (group.task.slot, group.task.job_iteration):
+                for label, _ in limits:
+                    slots.setdefault((label, node.spec.labels.get(label, "")), {})[slot] = None
+        most = dict(limits)
+        group.full = tuple(sorted(key for key in slots if len(slots[key]) >= most[key[0]]))
+
+    def replaced_by(self, tasks: Collection[Task]) -> tuple[int, ...]:
+        """Return the node index of each active task of a service that has a successor, either on a
+        node or among the waiting ``tasks``."""
+        first = next(iter(tasks), None)
+        if first is None or is_job(first) or not any(task.queued_at for task in tasks):
+            return ()
+        active = [t for t in self.tasks_of(first.service_id) if t.desired_state <= COMPLETE]
+        newest: dict[int, float] = {}
+        for task in (*active, *tasks):
+            newest[task.slot] = max(task.created_at, newest.get(task.slot, -inf))
+        replaced = (task for task in active if task.slot and task.created_at < newest[task.slot])
+        return tuple([self.by_id[task.node_id].index for task in replaced])
 
     def counts_of(self, service_id: str) -> dict[int, int]:
         """Return the number of a service's active tasks by node index."""
@@ -435,6 +487,8 @@ class ClusterState:
 
     def count(self, info: NodeInfo, task: Task) -> None:
         """Add a task to a node, and update the counters and change logs."""
+        if self._task_ids and task.service_id in self._task_ids:
+            self._task_ids[task.service_id][task.id] = None
         if info.add(task):
             self.touch_altered(info)
             if is_job(task):
@@ -451,6 +505,8 @@ class ClusterState:
             self.stopping[task.id] = None
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
+        if self._task_ids and task.service_id in self._task_ids:
+            del self._task_ids[task.service_id][task.id]
         if task.id in self.jobs:
             del self.jobs[task.id]
             if self.reservations.reserved:
@@ -552,7 +608,8 @@ class ClusterState:
 
     def key_of(self, task: Task) -> GroupKey:
         """Return the key of the group that a task belongs to."""
-        is_single = self.by_task or self.policy(task.service_id).is_sticky
+        policy = self.policy(task.service_id)
+        is_single = self.by_task or policy.is_sticky or policy.max_replicas_per
         return single_key(task) if is_single else group_key(task)
 
     def new_group(self, key: GroupKey, task: Task) -> TaskGroup:

@@ -337,7 +337,7 @@ def place_by_score(
 
 def _count_levels(group: TaskGroup, nodes: Sequence[NodeInfo | None]) -> dict[tuple[str, ...], int]:
     levels: dict[tuple[str, ...], int] = {}
-    for index, count in group.counts.items():
+    for index, count in (*group.counts.items(), *((index, -1) for index in group.replaced)):
         info = nodes[index]
         for path in paths_of(group, info) if info is not None else ():
             levels[path] = levels.get(path, 0) + count

@@ -5,8 +5,8 @@ index in ``FILTERS`` of the first filter that rejects it, or ``PASSES``. Verdict
 the shapes of pending tasks, together with the number of nodes that each filter rejects, from which
 the tasks' reason is written. When a node changes, only its verdict is computed again.
 
-The limit of replicas per node belongs to the service, not to the shape, so a node that only this
-limit rejects passes here.
+The limits of replicas per node and per label belong to the service, not to the shape, so a node
+that only they reject passes here.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pyswarm.scheduler.shape import Shape
 
 READY, RESOURCES = 0, 1  # indexes in FILTERS
 PASSES = len(FILTERS)  # the verdict if no filter rejects a node: one past the last index
-REPLICAS = PASSES - 1  # the index of the one built-in filter that depends on the service
+REPLICAS, LABEL_LIMITS = PASSES - 2, PASSES - 1  # the built-in filters that depend on the service
 
 
 def first_rejection(info: NodeInfo, shape: Shape) -> int:

@@ -143,6 +143,7 @@ if TYPE_CHECKING:
         by_cpu as by_cpu,
         load_of as load_of,
     )
+    from pyswarm.orchestrator.budget import budget_waits as budget_waits
     from pyswarm.orchestrator.depends_on import awaited_services as awaited_services
     from pyswarm.orchestrator.event_messages import (
         describe_problem as describe_problem,
@@ -267,6 +268,7 @@ else:
                 with_autoscaled_replicas with_force_count
             """,
             "pyswarm.node.waiting": "lasting_obstacles",
+            "pyswarm.orchestrator.budget": "budget_waits",
             "pyswarm.node.whatif": "Hypothesis Prediction WhatIf",
             "pyswarm.orchestrator.address_usage": "awaits_subnets",
             "pyswarm.orchestrator.autoscale": "Load Rule ScalingLimits by_cpu load_of",

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
+import trio
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.startable import Startable
+from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -21,10 +25,13 @@ from pyswarm.model import (
     NodeState,
     Role,
     Task,
+    TaskState,
     UpdateOrder,
 )
-from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL
 from pyswarm.model.labels import with_user_labels
+from pyswarm.model.parse import parse_duration
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
@@ -90,6 +97,8 @@ class NodeHandle(Handle[Node], target="node"):
         wait: bool = False,
         timeout: float | None = None,
         order: UpdateOrder | str | None = None,
+        graceful: bool = False,
+        force: bool = False,
     ) -> None:
         """Move the node's tasks elsewhere, and give it no new ones.
 
@@ -98,27 +107,60 @@ class NodeHandle(Handle[Node], target="node"):
         (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
         global services and jobs stop at once.
 
+        The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
+        With ``graceful``, every other service is paced by its update parallelism, and an order from
+        an earlier drain no longer applies. ``force`` ignores all budgets, also for a drain that is
+        waiting already.
+
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
         both name the tasks, and the node stays drained.
         """
         if timeout is not None and not wait:
             raise InvalidArgument("drain: timeout requires wait=True")
-        if order is not None:
+        if graceful and force:
+            raise InvalidArgument(
+                "drain: graceful and force contradict each other", hint="pass only one of them"
+            )
+        if order is not None or graceful:
             require(self._backend, "drain_order")
-        order_label = {} if order is None else {DRAIN_ORDER: str(order)}
-
+        labels = {DRAIN_PACE: GRACEFUL if graceful else FORCED if force else None}
+        if order is not None or graceful:
+            labels[DRAIN_ORDER] = None if order is None else str(order)
         await self._update_spec(
-            lambda spec: {
-                "availability": Availability.DRAIN,
-                "labels": {**spec.labels, **order_label},
-            }
+            lambda spec: {"availability": Availability.DRAIN, "labels": _merged(spec, labels)}
         )
         if wait:
             watcher = DrainWatcher(self.value, self._member.make_scheduler)
             await self._member.wait_until(
                 watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
             )
+
+    def maintenance(self, *, timeout: float | str | None = None) -> Startable[NodeHandle]:
+        """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
+
+        The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
+        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
+        has its former availability, even if the block has failed or could not begin.
+        """
+        seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
+        block = self._maintenance(None if seconds is None else checked_timeout(seconds))
+        return Startable("Maintenance", block, self._backend.loop)
+
+    @asynccontextmanager
+    async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
+        await self.refresh()
+        before = self.spec
+        try:
+            await self.drain(graceful=True, wait=True, timeout=timeout)
+            yield self
+        finally:
+            with trio.CancelScope(shield=True), suppress(NotFound):
+                await self.refresh()
+                # Otherwise the drain never began, or somebody else has changed the node since.
+                if self.labels.get(DRAIN_PACE) and self.availability is Availability.DRAIN:
+                    await self.update(availability=before.availability)
+                    await self.label(**{k: before.labels.get(k) for k in (DRAIN_ORDER, DRAIN_PACE)})
 
     @writes
     async def pause(self) -> None:
@@ -143,14 +185,7 @@ class NodeHandle(Handle[Node], target="node"):
     @writes
     async def label(self, **labels: str | None) -> None:
         """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
-
-        def new_labels(spec: NodeSpec) -> dict[str, Any]:
-            merged: dict[str, Any] = {**spec.labels, **labels}
-            return {
-                "labels": {key: setting for key, setting in merged.items() if setting is not None}
-            }
-
-        await self._update_spec(new_labels)
+        await self._update_spec(lambda spec: {"labels": _merged(spec, labels)})
 
     @writes
     async def taint(self, name: str) -> None:
@@ -203,6 +238,11 @@ class NodeHandle(Handle[Node], target="node"):
         return await Tasks(self._member)._list({**filters, "node": self.id}, stale)
 
 
+def _merged(spec: NodeSpec, labels: Mapping[str, str | None]) -> dict[str, str]:
+    """Return the node's labels with these changes; None removes a label."""
+    return {key: text for key, text in {**spec.labels, **labels}.items() if text is not None}
+
+
 @exported_by("pyswarm")
 class Nodes(Collection[NodeHandle], target="nodes"):
     """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
@@ -250,16 +290,23 @@ class DrainWatcher:
         ]
         if not tasks:
             return True
-        stuck = _obstacles(view, node, tasks, self._make_scheduler)
-        names = {node.id: self._name}
+        stuck = _obstacles(view, tasks, self._make_scheduler)
+        names, waits = {node.id: self._name}, dict[str, str]()
+        for service in filter(None, map(view.service, {t.service_id: None for t in tasks})):
+            of_service = core.budget_waits(service, view.tasks_of_service(service.id), view.node)
+            waits |= {id: f"stays, as {reason}" for id, reason in of_service.items()}
+            # Any other budget may become free, as when another node's maintenance ends.
+            if max_unavailable(service.spec, 1) == 0:
+                stuck |= {t.id: waits[t.id] for t in tasks if t.id in of_service}
+        reasons = waits | stuck
         self._remaining = {
-            core.short_task_name(task, names): stuck.get(task.id, "is about to stop")
+            core.short_task_name(task, names): reasons.get(task.id, "is about to stop")
             for task in tasks
         }
         if len(stuck) == len(tasks):
             raise FailedPrecondition(
                 f"node {self._name} is not empty: {self._reasons()}",
-                hint="make room for them, or drain the node with the order stop-first",
+                hint="make room for them, or drain the node with the order stop-first and by force",
                 details={"tasks": tuple(self._remaining)},
             )
         return None
@@ -268,6 +315,7 @@ class DrainWatcher:
         """Return the error for a timeout."""
         return DeadlineExceeded(
             f"node {self._name} is not empty after {timeout:g} s: {self._reasons()}",
+            hint="wait longer, make room for them, or force the drain",
             details={"tasks": tuple(self._remaining)},
         )
 
@@ -280,21 +328,32 @@ class DrainWatcher:
 
 
 def _obstacles(
-    view: Reader, node: Node, tasks: list[Task], make_scheduler: core.MakeScheduler
+    view: Reader, tasks: list[Task], make_scheduler: core.MakeScheduler
 ) -> dict[str, str]:
     """Return, by task id, why tasks cannot leave a drained node without intervention."""
     waiting: dict[str, list[Task]] = {}  # unscheduled successors, by service id
-    for task in tasks:
-        service = view.service(task.service_id)
-        if service is not None and core.waits_for_successor(view, service, task, node):
-            waiting.setdefault(service.id, []).extend(
-                filter(core.is_unplaced, core.successors(view, task))
-            )
+    queued: dict[str, list[str]] = {}  # tasks that get a successor only after those, by service id
+    for task in filter(core.is_wanted, tasks):
+        slot = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
+        successors = [t for t in slot if core.is_wanted(t) and t.created_at > task.created_at]
+        waiting.setdefault(task.service_id, []).extend(filter(core.is_unplaced, successors))
+        if not successors:
+            queued.setdefault(task.service_id, []).append(task.id)
     obstacles = {}
     for unplaced in filter(None, waiting.values()):
         if reasons := [
             obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
         ]:
             text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
-            obstacles.update({task.takes_over: text for task in unplaced})
+            service_id, slots = unplaced[0].service_id, {task.slot for task in unplaced}
+            obstacles |= {
+                t.id: text for t in tasks if t.service_id == service_id and t.slot in slots
+            }
+            others = view.tasks_of_service(service_id)
+            if not any(core.is_wanted(t) and _is_starting(t) for t in others):
+                obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
+
+
+def _is_starting(task: Task) -> bool:
+    return TaskState.ASSIGNED <= task.state < TaskState.RUNNING

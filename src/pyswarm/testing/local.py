@@ -43,6 +43,7 @@ from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
+from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
@@ -531,6 +532,9 @@ class LocalSwarm(ApiObject, Closeable):
         """Stop workers first, then managers, so that the end of the workers' tasks is recorded."""
         running = list(self._running.values())
         self._running.clear()
+        for node in running:
+            if isinstance(backend := node.cluster._backend, Member):
+                backend.node.machine.is_swarm_ending = True
         async with trio.open_nursery() as nursery:
             for node in running:
                 if not node.cluster.is_manager:

@@ -11,10 +11,12 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
+from pyswarm.model.draining import is_draining
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
+from pyswarm.orchestrator.budget import budget_waits
 from pyswarm.orchestrator.diagnosis import ServiceSummary, service_state, summarize
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.task import is_job, may_hold_node
@@ -89,7 +91,8 @@ class Overview:
         was_absent, is_absent = (
             node is not None and node.state is not NodeState.READY for node in (old, new)
         )
-        if was_absent != is_absent:
+        is_drain = any(map(is_draining, (old, new))) and (old and old.spec) != (new and new.spec)
+        if was_absent != is_absent or is_drain:
             self._outdated = dict.fromkeys(self._services)
         else:  # a global service without tasks has a summary that says why no node fits
             self._outdated |= {
@@ -106,7 +109,10 @@ class Overview:
             summary = self._summaries[id] = summarize(service, tasks, now, self._nodes)
             if not summary.pending_task:
                 self._reasons.pop(id, None)
-            self._set("service", id, service_row(service, tasks, summary, self._reasons.get(id)))
+            row = service_row(service, tasks, summary, self._reasons.get(id))
+            if waits := budget_waits(service, tasks, self._nodes.get):
+                row["note"] = row["note"] or next(iter(waits.values()))
+            self._set("service", id, row)
         self._outdated.clear()
 
     def pending_tasks(self) -> dict[str, str]:

@@ -217,14 +217,14 @@ def test_removed_node_gives_its_tasks_up() -> None:
     assert len(world.live(service_id)) == 2
 
 
-def test_successor_waits_for_the_old_task_but_a_minute_at_most() -> None:
+def test_successor_waits_for_the_old_task_until_a_minute_after_its_grace_period() -> None:
     world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(stop=1e9)
     service_id = world.create(make_spec(replicas=1))
     world.run(2)
     drained = world.tasks(service_id)[0].node_id
     world.node(drained, availability=Availability.DRAIN)
-    world.run(59.5)
+    world.run(69.5)
     assert world.tasks(service_id)[1].state is TaskState.READY
     world.rebuild()
     world.run(1)

@@ -40,9 +40,11 @@ from pyswarm.docker.api.tasks import runtime_of
 from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec, limits
+from pyswarm.model.label_settings import own_settings
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
+from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.store import Reader
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
@@ -80,6 +82,7 @@ def create(request: HttpRequest) -> Conversation:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
     spec, warnings = yield from _prepare_spec(request, spec)
+    warnings += yield from _limit_warnings(spec)
     service: Service = yield from _submit_create(spec)
     if warnings or not is_legacy_version(request.version):
         return json_response({"ID": service.id, "Warnings": list(warnings) or None}, 201)
@@ -171,6 +174,14 @@ def _prepare_spec(
     return spec, ()
 
 
+def _limit_warnings(spec: ServiceSpec) -> Generator[Any, Any, tuple[str, ...]]:
+    """Warn of a budget that can never be met, and of a limit that is already exceeded."""
+    if not own_settings(spec.labels):
+        return ()
+    warnings: tuple[str, ...] = yield Read(lambda reader, _: tuple(unmet_limits(spec, reader)))
+    return warnings
+
+
 # -- list and inspect
 
 
@@ -241,6 +252,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     _check_networks(body, spec, current)
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
+    warnings += yield from _limit_warnings(spec)
     yield Submit(UpdateService(current.id, version, spec))
     return json_response({"Warnings": list(warnings) or None})
 

@@ -15,6 +15,7 @@ from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
+from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.network import Names
 from pyswarm.node.admission import Admission
 from pyswarm.node.ignored import (
@@ -329,6 +330,7 @@ class Member(NodeBackend):
             *ignored_in_service(spec, has_mesh=self.mesh.is_on),
             *ignored_limits(spec, self.executor),
             *(without_nodes(spec, self.store) if self.is_manager else ()),
+            *(unmet_limits(spec, self.store) if self.is_manager else ()),
         )
 
     def check_driver(self, name: str) -> None:

@@ -1,0 +1,23 @@
+"""How long tasks take to stop, and what a node that stops cleanly reports about them."""
+
+from __future__ import annotations
+
+from pyswarm.model.defaults import stop_grace_period
+from pyswarm.model.objects import Node, Task
+from pyswarm.model.states import NodeState
+
+STOPPING = "the node is stopping its tasks"
+STOPPED = "the node was stopped"
+"""The messages of a disconnected node. If ``STOPPED`` follows ``STOPPING``, its tasks have ended. A
+node whose tasks live on reports only ``STOPPED``."""
+
+
+def is_ending_tasks(node: Node) -> bool:
+    """Return whether the node has announced its stop, and is waiting for its tasks to end."""
+    return node.state is NodeState.DISCONNECTED and node.message == STOPPING
+
+
+def grace_period_of(task: Task) -> float:
+    """Return the seconds that a task may take to stop before it is killed."""
+    container = task.spec.container
+    return stop_grace_period(container.stop_grace_period if container is not None else None)

@@ -1,0 +1,96 @@
+"""Applies disruption budgets (:mod:`pyswarm.model.budgets`) to updates and drains."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import TYPE_CHECKING
+
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, budget_of, max_unavailable, slot_of
+from pyswarm.model.draining import is_draining, is_graceful, is_paced, stays_for_successor
+from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.specs import Replicated, UpdateConfig
+from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader
+
+NodeOf = Callable[[str], Node | None]
+
+_DEFAULT = UpdateConfig()
+
+
+def current_budget(view: Reader, service: Service, *, is_graceful: bool = False) -> Budget | None:
+    """Return the state of a service's budget; None if nothing limits the service. In a graceful
+    drain, the update parallelism stands in for a missing budget."""
+    if not is_graceful and MAX_UNAVAILABLE not in service.spec.labels:
+        return None
+    return _budget(service, view.tasks_of_service(service.id), view.node, is_graceful)
+
+
+def _budget(
+    service: Service, tasks: Collection[Task], node_of: NodeOf, is_graceful: bool
+) -> Budget | None:
+    spec = service.spec
+    live = {slot_of(task): None for task in tasks if task.desired_state <= TaskState.RUNNING}
+    replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else len(live)
+    if (limit := max_unavailable(spec, replicas)) is not None:
+        return budget_of(limit, replicas, tasks, node_of)
+    # Parallelism only sets a pace, so it does not wait for slots that will never be restarted.
+    parallelism = (spec.update or _DEFAULT).parallelism if is_graceful else 0
+    return budget_of(parallelism, len(live), tasks, node_of) if parallelism else None
+
+
+def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> dict[str, str]:
+    """Return, by task id, which operation waits for the budget before it stops that task.
+
+    ``tasks`` are all tasks of the service.
+    """
+    running = [task for task in tasks if task.takes_traffic]
+    nodes = {id: node for id in {t.node_id: None for t in running} if (node := node_of(id))}
+    is_any_graceful = any(map(is_graceful, nodes.values()))
+    if not is_any_graceful and MAX_UNAVAILABLE not in service.spec.labels:
+        return {}
+    if (budget := _budget(service, tasks, node_of, is_any_graceful)) is None:
+        return {}
+    has_budget = MAX_UNAVAILABLE in service.spec.labels
+    limit = "the budget max_unavailable" if has_budget else "the update parallelism"
+    update = _stop_first_operation(service)
+    waits = {}
+    for task in running:
+        node = nodes.get(task.node_id)
+        if node and is_paced(task, service, node) and not stays_for_successor(task, service, node):
+            operation = f"the drain of {node.hostname or node.id}"
+        else:
+            operation = update if _is_dirty(task, service) else ""
+        if operation and not budget.allows_stopping([task]):
+            waits[task.id] = f"{operation} waits for {limit}: {budget}"
+    return waits
+
+
+def _is_dirty(task: Task, service: Service) -> bool:
+    return task.spec_version != service.spec_version and task.spec != service.spec.task
+
+
+def _stop_first_operation(service: Service) -> str:
+    """Name the service's update or rollback, if one is in progress and its order is stop-first."""
+    status = service.update_status
+    if status is None or not status.state.is_under_way:
+        return ""
+    is_rollback = status.state is UpdateState.ROLLBACK_STARTED
+    config = (service.spec.rollback if is_rollback else service.spec.update) or _DEFAULT
+    if config.order is UpdateOrder.START_FIRST:
+        return ""
+    return "the rollback" if is_rollback else "the update"
+
+
+def unfinished_drains(view: Reader, nodes: Iterable[Node]) -> dict[str, str]:
+    """Return why services keep tasks on drained nodes in a swarm at rest, by service name."""
+    reasons: dict[str, str] = {}
+    for node in filter(is_draining, nodes):
+        for task in view.tasks_of_node(node.id):
+            service = view.service(task.service_id) if task.takes_traffic else None
+            if service is not None and service.spec.name not in reasons:
+                waits = budget_waits(service, view.tasks_of_service(service.id), view.node)
+                no_room = f"the drain of {node.hostname or node.id} waits for room on other nodes"
+                reasons[service.spec.name] = waits.get(task.id, no_room)
+    return reasons

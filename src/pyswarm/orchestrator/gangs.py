@@ -1,0 +1,70 @@
+"""Keeps a gang whole or absent in the cases that the scheduler cannot see.
+
+The scheduler stops a gang whose waiting tasks find no room. Two cases need the store. A member that
+gets no successor leaves no waiting task. And a member that is lost during an update that fits
+nowhere must come back with the spec that it had, or else the gang would stop for good.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm.model.objects import Service, Task
+from pyswarm.model.policies import policy_of
+from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.orchestrator.approval import service_for_successor
+from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.task import (
+    endpoint_spec,
+    has_ended,
+    is_job,
+    is_unplaced,
+    missing_file,
+    with_desired,
+)
+from pyswarm.store import Transaction
+
+INCOMPLETE = "a member of its gang was lost, and is not replaced"
+
+
+def stop_rest_of_gang(tx: Transaction, service: Service, lost: Task) -> None:
+    """Shut down the other members of a gang, after ``lost`` has stopped without a successor."""
+    if not policy_of(service.spec).is_gang:
+        return
+    members = [
+        task
+        for task in tx.tasks_of_service(service.id)
+        if task.job_iteration == lost.job_iteration
+        if task.desired_state <= TaskState.COMPLETE and task.state is not TaskState.COMPLETE
+    ]
+    if any(task.slot == lost.slot and not has_ended(task) for task in members):
+        return
+    for task in members:
+        stopped = replace(with_desired(task, TaskState.SHUTDOWN), err=task.err or INCOMPLETE)
+        tx.update(stopped, because("evicted", INCOMPLETE))
+
+
+def prepare_successor(tx: Transaction, service: Service, task: Task) -> Service:
+    """Return the version of the service from which to create the successor of ``task``.
+
+    In a gang whose update has found no room so far, that is the version of ``task``. The waiting
+    tasks of the update are then deleted, since the scheduler places all waiting tasks of a gang or
+    none. The update creates them again when the gang is whole.
+    """
+    current = service_for_successor(service, task, tx)
+    status, version = service.update_status, service.spec_version
+    if status is None or not status.state.is_under_way or task.spec_version == version:
+        return current
+    if is_job(service) or not policy_of(service.spec).is_gang:
+        return current
+    new = [other for other in tx.tasks_of_service(service.id) if other.spec_version == version]
+    has_same_ports = task.endpoint is None or task.endpoint.spec == endpoint_spec(service)
+    has_found_room = any(other.node_id or other.reserved_on for other in new)
+    if has_found_room or not has_same_ports or missing_file(tx, task.spec):
+        return current
+    for other in new:
+        if other.origin is TaskOrigin.UPDATED and is_unplaced(other):
+            tx.delete("task", other.id, because("gang-restored"))
+    spec = attrs.evolve(service.spec, task=task.spec)
+    return replace(service, spec=spec, spec_version=task.spec_version)

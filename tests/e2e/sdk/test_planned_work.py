@@ -1,0 +1,219 @@
+"""Budgets, graceful drains, limits per zone and clean stops, as an application sees them."""
+
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from pyswarm import Blocked, CallableExecutor
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from pyswarm.model import Availability
+from pyswarm.testing import LocalSwarm
+
+CHECK = {"test": ["CMD", "ready"], "interval": "1s", "start_period": "30s"}
+
+
+class World:
+    """A swarm whose tasks need 2 s to become healthy, and ``stop_s`` seconds to stop."""
+
+    stop_s = 1
+
+    def __init__(self):
+        self.serving, self.alive, self.fewest, self.most = {}, {}, None, 0
+
+    def executor(self, name):
+        async def app(task):
+            self.alive[task.id] = name
+            self.most = max(self.most, len(self.alive))
+            try:
+                await trio.sleep(2)
+                self.serving[task.id] = name
+                await trio.sleep_forever()
+            finally:
+                if self.serving.pop(task.id, None):
+                    self.fewest = min(len(self.serving), 99 if self.fewest is None else self.fewest)
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(self.stop_s)
+                del self.alive[task.id]
+
+        async def ready(task):
+            return task.id in self.serving
+
+        return CallableExecutor({"app": app}, checks={"ready": ready}, hostname=name, cpus=4)
+
+    async def create(self, name="web", **options):
+        service = await self.cluster.services.create(
+            name, image="app", healthcheck=CHECK, update_monitor=1, **options
+        )
+        await service.wait_converged(timeout=60)
+        return service
+
+    def zones(self):
+        return Counter(name[0] for name in self.serving.values())
+
+
+@asynccontextmanager
+async def running(*names):
+    """Run a paused manager, and workers whose zones are the first letters of their names."""
+    world = World()
+    async with LocalSwarm(1, 0, executor=world.executor, virtual_time=True, seed=1) as swarm:
+        world.swarm, world.cluster, world.nodes = swarm, await swarm.leader(), {}
+        await world.cluster.node.pause()
+        for name in names:
+            await swarm.join(name)
+            world.nodes[name] = await world.cluster.nodes.get(name)
+            await world.nodes[name].label(zone=name[0])
+        yield world
+
+
+@pytest.mark.parametrize("budget, fewest", [(2, 6), ("25%", 6), ("5%", 7)])
+async def test_an_update_and_two_drains_share_one_budget(budget, fewest):
+    async with running("a1", "b1", "c1") as world:
+        web = await world.create(replicas=8, max_unavailable=budget, update_parallelism=4)
+        await web.update(env_add="MODE=fast")
+        await world.nodes["a1"].update(availability="drain")
+        await world.nodes["b1"].drain(wait=True)
+        assert await web.wait_converged(timeout=120)
+        assert (world.fewest, world.zones()) == (fewest, {"c": 8})
+
+
+async def test_maintenance_paces_a_service_by_its_parallelism_beside_its_update():
+    async with running("a1", "b1") as world:
+        web, node = await world.create(replicas=6), world.nodes["a1"]
+        await node.update(availability="pause", labels={"pyswarm.drain.order": "start-first"})
+        before = node.spec
+        async with trio.open_nursery() as nursery:
+
+            async def update():
+                await trio.sleep(1)
+                await web.update(env_add="MODE=fast")
+
+            nursery.start_soon(update)
+            async with node.maintenance(timeout="10m"):
+                assert "a1" not in world.alive.values()
+        assert await web.wait_converged(timeout=120)
+        assert (world.fewest, world.most, node.spec) == (5, 6, before)
+
+
+async def test_a_drain_that_waits_says_so_and_can_be_forced():
+    async with running("a1", "b1", "c1") as world:
+        db = await world.create(replicas=3, max_unavailable=1, max_replicas_per={"zone": 1})
+        await world.nodes["a1"].drain(wait=True)
+        waits = "the drain of b1 waits for the budget max_unavailable: 1 of 3 replicas"
+        assert waits in str(await world.cluster.plan(drain="b1"))
+        with pytest.raises(DeadlineExceeded, match=waits):
+            async with world.nodes["b1"].maintenance(timeout=20):
+                pytest.fail("the node is not empty")
+        assert world.nodes["b1"].availability is Availability.ACTIVE
+        await world.nodes["b1"].drain()
+        explained = str(await world.cluster.explain(db))
+        assert waits in explained and "zone=c, where max_replicas_per allows" in explained
+        assert waits in str(await db.progress())
+        await world.nodes["b1"].drain(force=True, wait=True)
+        await world.nodes["b1"].activate()
+        assert world.zones() == {"c": 1} and world.nodes["b1"].labels == {"zone": "b"}
+
+
+async def test_a_budget_of_zero_warns_and_blocks_until_it_is_removed():
+    async with running("a1", "b1") as world:
+        web = await world.create(replicas=2, max_unavailable=0)
+        assert "will wait for ever" in web.warnings[0]
+        with pytest.raises(FailedPrecondition, match="at most 0 may be"):
+            async with world.nodes["a1"].maintenance():
+                pytest.fail("the node is not empty")
+        await web.update(env_add="MODE=fast")
+        outcome = await web.wait_converged(timeout=60)
+        assert isinstance(outcome, Blocked) and "the update waits for the budget" in outcome.reason
+        await web.update(max_unavailable=None)
+        assert await web.wait_converged(timeout=60)
+
+
+async def test_a_broken_version_is_rolled_back_although_it_uses_up_the_budget():
+    async with running("a1") as world:
+        web = await world.create(replicas=4, max_unavailable=1, update_failure_action="continue")
+        await web.update(image="missing")
+        await world.swarm.advance(20)
+        assert len(world.serving) == 3
+        await web.rollback()
+        assert await web.wait_converged(timeout=60)
+        assert world.fewest == 3
+
+
+async def test_a_limit_per_zone_lets_a_start_first_update_finish():
+    async with running("a1", "a2", "b1", "c1") as world:
+        options = {"max_replicas_per": {"zone": 1}, "update_order": "start-first"}
+        db = await world.create(replicas=3, max_unavailable=0, update_parallelism=2, **options)
+        assert not db.warnings
+        await db.update(force=True)
+        assert await db.wait_converged(timeout=60)
+        await world.swarm.advance(5)
+        assert (world.fewest, world.zones()) == (3, {"a": 1, "b": 1, "c": 1})
+
+
+async def test_a_gang_with_a_budget_leaves_a_node_only_when_it_has_room():
+    async with running("a1", "b1") as world:
+        gang = await world.create(replicas=2, reserve_cpu=4, gang=True, max_unavailable=1)
+        with pytest.raises(FailedPrecondition, match="replacement cannot be placed"):
+            await world.nodes["a1"].drain(wait=True)
+        await world.swarm.join("c1")
+        await world.swarm.advance(20)
+        assert await gang.wait_converged(timeout=60)
+        assert (world.fewest, world.most, world.zones()) == (1, 2, {"b": 1, "c": 1})
+
+
+async def test_a_drain_stops_the_whole_gang_if_its_member_is_not_restarted():
+    async with running("a1", "b1") as world:
+        await world.create(replicas=2, gang=True, restart_condition="none")
+        await world.nodes["a1"].drain(wait=True)
+        await world.swarm.advance(5)
+        assert not world.alive
+
+
+async def test_a_drained_member_of_a_gang_keeps_its_spec_while_an_update_fits_nowhere():
+    async with running("a1", "b1", "c1") as world:
+        gang = await world.create(replicas=2, reserve_cpu=4, gang=True)
+        await gang.update(reserve_cpu=5)
+        for name in ("a1", "b1"):
+            async with world.nodes[name].maintenance(timeout=60):
+                await world.swarm.advance(10)
+                assert len(world.serving) == 2
+
+
+@pytest.mark.parametrize("how", ["stop", "drain"])
+async def test_a_replacement_starts_as_soon_as_a_slow_task_has_stopped(how):
+    async with running("a1", "b1") as world:
+        world.stop_s = 100
+        await world.create(stop_grace_period="3m")
+        await (world.swarm.stop("a1") if how == "stop" else world.nodes["a1"].drain(wait=True))
+        await world.swarm.advance(1)
+        assert (world.most, list(world.alive.values())) == (1, ["b1"])
+        world.stop_s = 0
+
+
+async def test_a_clean_stop_leaves_a_sticky_slot_for_its_node():
+    async with running("a1", "b1") as world:
+        web = await world.create(sticky=True)
+        await world.swarm.stop("a1")
+        assert len(await web.tasks()) == 1
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"max_unavailable": -1},
+        {"max_unavailable": True},
+        {"max_unavailable": "101%"},
+        {"max_unavailable": 1, "mode": "replicated-job"},
+        {"labels": {"pyswarm.max-unavailable": "many"}},
+        {"labels": {"pyswarm.max_unavailable": "1"}},
+        {"max_replicas_per": {"zone": 0}},
+        {"max_replicas_per": {"node.labels.zone": 1}},
+        {"max_replicas_per": {"zone": 1}, "mode": "global"},
+        {"labels": {"pyswarm.scheduling.max-replicas-per.zone": "one"}},
+    ],
+)
+async def test_a_wrong_budget_or_limit_is_refused(options):
+    async with running() as world:
+        with pytest.raises(InvalidArgument, match=r"max.(unavailable|replicas.per)"):
+            await world.cluster.services.create("web", image="app", **options)
