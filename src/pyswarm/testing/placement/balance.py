@@ -71,7 +71,8 @@ class Balance:
         if before is not None:
             self._weaken(self._assume(before))
         for id, demand in self._demands.items() if packing else ():
-            if not self.is_complete(id) and demand.nodes and self._has_room(demand, [demand.nodes]):
+            is_open = demand.nodes and not demand.group.policy.max_replicas_per
+            if not self.is_complete(id) and is_open and self._has_room(demand, [demand.nodes]):
                 self._packed.add(id)
 
     def _assume(self, before: Balance) -> dict[str, int]:
@@ -165,6 +166,7 @@ class Balance:
             not node_sets
             or not service.possible_nodes <= nodes
             or not nodes.isdisjoint(bounds.start_first_drains(service))
+            or (bounds.is_paced(service) and not nodes.isdisjoint(bounds.lost))
         ):
             return []
         earlier = [
@@ -334,6 +336,8 @@ def _may_pack(bounds: Bounds) -> bool:
 def _follows_its_preferences(service: ServiceBounds, old: ServiceBounds | None) -> bool:
     """Return whether a change only adds or replaces tasks, and each of them may take any node."""
     if is_pinned(service.stored) or service.policy.is_sticky or service.policy.is_gang:
+        return False
+    if service.policy.max_replicas_per:
         return False
     return old is None or (old.is_complete and old.wanted <= service.wanted)
 

@@ -31,17 +31,9 @@ from itertools import chain
 
 import attrs
 
-from pyswarm.model import (
-    Network,
-    NodeState,
-    Replicated,
-    Service,
-    Task,
-    TaskState,
-    UpdateOrder,
-    replace,
-)
-from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model import Network, Node, Replicated, Service, Task, TaskState, UpdateOrder, replace
+from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.draining import is_draining, paces, starts_first
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.node.preview import abandoned_slots, is_placed, unfinished_updates
@@ -209,6 +201,9 @@ class Bounds:
         """
         services = self.services.values()
         for service in services:
+            # A task that is missing for some time may block an update for good.
+            if service.is_updated and service.policy.budget:
+                _require(before.services[service.stored.id].is_complete)
             if service.is_updated and not self._keeps_room(
                 before.services[service.stored.id], service
             ):
@@ -326,6 +321,7 @@ class Bounds:
             and all(amount <= kept.get(resource, 0) for resource, amount in demand.size)
             and new.floating_nodes <= demand.nodes
             and demand.group.shape.party is None
+            and not new.policy.max_replicas_per
             and (not demand.group.max_replicas or update.parallelism == 1)
         )
 
@@ -400,14 +396,36 @@ class Bounds:
         a node keeps each task until its replacement runs."""
         if not self.lost or not isinstance(service.stored.spec.mode, Replicated):
             return frozenset()
-        update = service.stored.spec.update
-        service_order = str(update.order if update else UpdateOrder.STOP_FIRST)
-        return frozenset(
-            node.id
-            for node in (self.store.need("node", id) for id in self.lost)
-            if node.state is not NodeState.DOWN
-            if node.spec.labels.get(DRAIN_ORDER, service_order) == str(UpdateOrder.START_FIRST)
-        )
+        return frozenset(node.id for node in self._drained if starts_first(node, service.stored))
+
+    @cached_property
+    def _drained(self) -> list[Node]:
+        return list(filter(is_draining, (self.store.need("node", id) for id in self.lost)))
+
+    def is_paced(self, service: ServiceBounds) -> bool:
+        """Return whether the last change drained a node that gives up the tasks of this service
+        only a few at a time."""
+        is_replicated = isinstance(service.stored.spec.mode, Replicated)
+        return is_replicated and any(paces(node, service.stored) for node in self._drained)
+
+    def has_emptied_nodes(self) -> bool:
+        """Return whether every paced drain of the last change certainly finishes. The bounds are
+        valid only then, since they assume that no task stays on a drained node.
+
+        A drain is stuck if pending tasks have used up the budget while a further task waits to
+        leave. More tasks than the budget allows then lack room.
+        """
+        for id, service in self.services.items() if self._drained else ():
+            assert self.before is not None
+            old = self.before.services.get(id)
+            if self.is_paced(service) and old and not old.possible_nodes.isdisjoint(self.lost):
+                limit = _paced_limit(service) if not service.policy.is_gang else 0
+                starts_all_first = len(self.start_first_drains(service)) == len(self._drained)
+                if service.wanted - service.least > limit:
+                    return False
+                if not _paced_limit(service) and not starts_all_first:
+                    return False
+        return True
 
     # Demands
 
@@ -542,7 +560,8 @@ class Bounds:
             return False
         needs = template.group.shape.needs
         has_resources = needs.nano_cpus or needs.memory_bytes or needs.generic
-        causes = (has_resources, needs.ports, needs.party, template.group.max_replicas)
+        limits = (template.group.max_replicas, *service.policy.max_replicas_per)
+        causes = (has_resources, needs.ports, needs.party, *limits)
         return sum(map(bool, causes)) <= 1
 
     def survives(self, lost: Collection[str]) -> bool:
@@ -553,8 +572,7 @@ class Bounds:
         """
         if self._demands_by_node is None:
             return False
-        displaced = Counter(chain(*[self._demands_by_node.get(node_id, ()) for node_id in lost]))
-        displaced.update(self.floating)
+        displaced = self._displaced(lost)
         total = displaced.total()
         for demand, count in displaced.items():
             if demand not in self._blockers:
@@ -563,13 +581,33 @@ class Bounds:
             for node_id in lost:
                 blockers -= by_node.get(node_id, 0)
             # Fewer competing tasks than it takes to block every node cannot keep a task pending.
-            may_be_blocked = blockers < total and not demand.group.task.node_id
+            is_limited = bool(demand.group.policy.max_replicas_per)
+            may_be_blocked = (blockers < total or is_limited) and not demand.group.task.node_id
             if (
                 may_be_blocked
                 and self.headroom.least(demand, displaced, count, without=lost) < count
             ):
                 return False
         return self._irreplaceable_nodes.isdisjoint(lost) and self._has_addresses(displaced, lost)
+
+    def drains(self, nodes: Collection[str]) -> bool:
+        """Return True if a graceful drain certainly empties these nodes. Like :meth:`survives`, it
+        is quick, and False only means that no proof was found."""
+        services = (s for s in self.services.values() if not s.possible_nodes.isdisjoint(nodes))
+        return all(map(_paced_limit, services)) and self.survives(nodes)
+
+    def replaces_all(self, lost: Collection[str]) -> bool:
+        """Return whether all services are complete, and each task on these nodes certainly gets a
+        successor that needs nothing but room on any node."""
+        if self._demands_by_node is None or not self._irreplaceable_nodes.isdisjoint(lost):
+            return False
+        return not self.store.count("network") or self._has_addresses(self._displaced(lost), lost)
+
+    def _displaced(self, lost: Collection[str]) -> Counter[Demand]:
+        by_node = self._demands_by_node or {}
+        displaced = Counter(chain(*[by_node.get(node_id, ()) for node_id in lost]))
+        displaced.update(self.floating)
+        return displaced
 
     @cached_property
     def _sizes(self) -> frozenset[Size]:
@@ -634,7 +672,15 @@ def _make_floating(service: ServiceBounds, tasks: Iterable[Task]) -> None:
 
 
 def _without_gang(policy: Policy) -> Policy:
-    return attrs.evolve(policy, is_gang=False, gang_size=0)
+    return attrs.evolve(policy, is_gang=False, gang_size=0, budget=None)
+
+
+def _paced_limit(service: ServiceBounds) -> int:
+    """Return how many tasks of a service may be unavailable in a paced drain."""
+    spec = service.stored.spec
+    if (limit := max_unavailable(spec, service.wanted)) is not None:
+        return limit
+    return (spec.update.parallelism if spec.update else 1) or service.wanted
 
 
 def _is_restarted(service: ServiceBounds) -> bool:

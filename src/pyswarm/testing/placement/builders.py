@@ -57,6 +57,8 @@ class ServiceKeys(TypedDict, total=False):
     sticky: bool
     tolerations: Sequence[str]
     affinities: Mapping[str, int]
+    max_replicas_per: Mapping[str, int]
+    max_unavailable: int | str
 
 
 def node(name: str, **keys: Unpack[NodeKeys]) -> Node:

@@ -33,6 +33,7 @@ from pyswarm.model import (
     Task,
     replace,
 )
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, GRACEFUL
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm.node.context import Context
@@ -44,6 +45,7 @@ from pyswarm.node.preview import (
     missing_tasks,
     unfinished_updates,
 )
+from pyswarm.orchestrator.budget import unfinished_drains
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
 from pyswarm.scheduler.neighbours import on_neighbours
@@ -55,7 +57,7 @@ from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.bounds import Bounds, bounds_of
 from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
-from pyswarm.testing.placement.survival import Losses
+from pyswarm.testing.placement.survival import Losses, failure_domains
 from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
 from pyswarm.testing.unproved import warn_unproved
 
@@ -207,6 +209,11 @@ class Fleet:
         preview = self._preview
         return unfinished_updates(preview.store, preview.incomplete())
 
+    @property
+    def unfinished_drains(self) -> Mapping[str, str]:
+        """Why each service that keeps tasks on a drained node does so, by name."""
+        return unfinished_drains(self._preview.store, self._preview.store.nodes())
+
     def settled(self) -> Fleet:
         """Return the fleet after its plan was carried out."""
         self._step.preview()
@@ -270,7 +277,7 @@ class Fleet:
         return self._change(names, labels, lambda node: replace(node, state=NodeState.DOWN))
 
     def drain(self, *names: str, **labels: LabelValues) -> Fleet:
-        """Drain nodes; their tasks stop and go elsewhere."""
+        """Drain nodes; their tasks stop and go elsewhere, as far as their budgets allow."""
         return self._change(names, labels, partial(_with_availability, Availability.DRAIN))
 
     def pause(self, *names: str, **labels: LabelValues) -> Fleet:
@@ -450,6 +457,45 @@ class Fleet:
         with in_order(failure.outcome.order):
             raise after._at(failure.outcome)._incomplete_error(failure.description, losses.services)
 
+    def assert_drains(self, any_of: str = "node") -> None:
+        """Assert that ``node.maintenance()`` can empty any node, or all nodes with any one value of
+        the label ``any_of``, such as ``"zone"``.
+
+        Replicas may wait for the nodes' return, but no more than their service's budget allows, or
+        else its update parallelism. Each case begins with the fleet as it is, and must pass in
+        every order of events. The cases must also pass one after another, as in a rolling reboot;
+        that is checked only in the order of :attr:`plan`.
+        """
+        __tracebackhide__ = True
+        start = rolling = self.settled()
+        nodes = {node.id: node for node in self.nodes}
+        domains = failure_domains(start._preview.store, any_of)
+        bounds = None if self._ignores_timing else start._step.bounds()
+        names = {key: nodes[key].hostname if any_of == "node" else key for key in domains}
+        for key, ids in domains.items():
+            if bounds is not None and bounds.drains(ids):
+                continue
+            after = start._change(ids, {}, _drained_gracefully)
+            after._assert_emptied(ids, names[key])
+            if not self._ignores_timing:
+                after._step.check_other_orders(
+                    lambda _: True,  # there are bounds only if the nodes are emptied
+                    lambda outcome: after._at(outcome)._assert_emptied(ids, names[key]),  # noqa: B023
+                )
+        for position, (key, ids) in enumerate(domains.items()):
+            rolling = rolling._change(ids, {}, _drained_gracefully)
+            rolling._assert_emptied(ids, names[key] + ", after those before it," * bool(position))
+            rolling = rolling._change(ids, {}, lambda node: nodes[node.id]).settled()
+
+    def _assert_emptied(self, node_ids: Sequence[str], name: str) -> None:
+        __tracebackhide__ = True
+        store = self._preview.store
+        if reasons := unfinished_drains(store, filter(None, map(store.node, node_ids))):
+            problems = "; ".join(f"{service}: {reason}" for service, reason in reasons.items())
+            details = (f"{s}: {why}" for s in reasons if (why := self.plan.explain(s)))
+            head = f"{name} cannot be emptied: {problems}"
+            raise AssertionError("\n\n".join([head, *details, str(self.plan)]))
+
     def weakest_point(self, name: str) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves a service short of tasks,
         for lack of room or of a quorum, in some order of events. It is empty if the service may be
@@ -556,6 +602,13 @@ def _replicas_if_ordinary(spec: ServiceSpec) -> int:
 
 def _is_scaled(old: ServiceSpec, new: ServiceSpec) -> bool:
     return type(old.mode) is type(new.mode) and attrs.evolve(old, mode=new.mode) == new
+
+
+def _drained_gracefully(node: Node) -> Node:
+    """Return a node as ``node.drain(graceful=True)`` leaves it."""
+    labels = {key: text for key, text in node.spec.labels.items() if key != DRAIN_ORDER}
+    spec = attrs.evolve(node.spec, labels=labels | {DRAIN_PACE: GRACEFUL})
+    return _with_availability(Availability.DRAIN, replace(node, spec=spec))
 
 
 def _with_availability(availability: Availability, node: Node) -> Node:

@@ -3,8 +3,8 @@
 A task stays pending only if other tasks *block* every node that could take it. To block a node,
 they must use up one of the resources that the task needs there. The proof is a counting argument:
 
-* Choose a *measure* for tasks: either their number, or the amount of one resource that they
-  reserve.
+* Choose a *measure* for tasks: their number, the amount of one resource that they reserve, or a
+  weighted sum of their CPUs and memory.
 * The *cost* of a node is the smallest total measure of any tasks that block it.
 * If the costs of all nodes add up to more than the total measure of the other tasks, then some node
   is not blocked, and the task finds room.
@@ -13,7 +13,8 @@ For example, a task needs 2 CPUs, and three nodes have 4 free CPUs each. If all 
 2 CPUs too, it takes two of them to block a node, and six to block all nodes. So the task finds room
 beside any five of them. Every measure gives a valid bound, and the best bound is used.
 
-Host ports, a limit of replicas per node and constraints on neighbours count as resources too.
+Host ports, a limit of replicas per node and constraints on neighbours count as resources too. With
+a limit per label, the argument is made for the nodes with each value of that label.
 """
 
 from __future__ import annotations
@@ -38,6 +39,9 @@ TASKS: Resource = ("tasks", "")
 CPUS: Resource = ("cpus", "")
 MEMORY: Resource = ("memory", "")
 NEIGHBOURS: Resource = ("neighbours", "")
+GIGABYTES_PER_CPU = (2, 8, 32)
+"""The weights with which CPUs and memory are added up. Neither is a good measure alone if some
+tasks can cheaply block a node with the other."""
 
 Size = frozenset[tuple[Resource, int]]
 """The amount of each resource that one task takes from its node."""
@@ -117,6 +121,37 @@ class Headroom:
         ``others`` has the number of competing tasks of each demand. The nodes in ``without`` are
         not used, and if ``within`` is given, only its nodes are used.
         """
+        if limits := demand.group.policy.max_replicas_per:
+            counts = (
+                min(left, self._least(demand, others, left, without, nodes))
+                for nodes, left in self._left_by_value(demand, without, within)
+            )
+            return min(sum(counts), enough) if len(limits) == 1 else 0
+        return self._least(demand, others, enough, without, within)
+
+    def _left_by_value(
+        self, demand: Demand, without: Collection[str], within: Collection[str] | None
+    ) -> list[tuple[list[str], int]]:
+        """Return the nodes with each value of the first label in ``max_replicas_per``, and how many
+        tasks the limit allows there besides the fixed tasks."""
+        label, limit = demand.group.policy.max_replicas_per[0]
+        counts = self._scheduler.counts_of(demand.group.service_id)
+        values: dict[str, tuple[list[str], int]] = {}
+        for id, info in self._scheduler.by_id.items():
+            if id not in without:
+                nodes, left = values.get(value := info.labels.get(label, ""), ([], limit))
+                nodes += [id] if within is None or id in within else []
+                values[value] = nodes, max(left - counts.get(info.index, 0), 0)
+        return list(values.values())
+
+    def _least(
+        self,
+        demand: Demand,
+        others: Mapping[Demand, int],
+        enough: int,
+        without: Collection[str],
+        within: Collection[str] | None,
+    ) -> int:
         rivals = [
             (other.size, count)
             for other, count in others.items()
@@ -173,6 +208,9 @@ class Headroom:
         number of tasks of other demands that are certainly on these nodes too."""
         infos = [self._scheduler.by_id[id] for id in nodes]
         capacity = sum(_capacity(info, demand.group) for info in infos)
+        if demand.group.policy.max_replicas_per:
+            values = self._left_by_value(demand, (), nodes)
+            capacity = min(capacity, sum(left for ids, left in values if ids))
         for resource, amount in demand.size:
             if resource in (CPUS, MEMORY) or resource[0] == "generic":
                 free = sum(max(_free(info, resource), 0) for info in infos)
@@ -189,7 +227,7 @@ class Headroom:
         scheduler, group = self._scheduler, demand.group
         resources: tuple[Resource, ...] = ()
         spare = {}
-        group.counts = scheduler.counts_of(group.service_id)
+        group.counts, group.full = scheduler.counts_of(group.service_id), ()
         for info in map(scheduler.by_id.__getitem__, demand.nodes):
             if scheduler.rejected_by(info, group) is None:
                 amounts = {resource: left for resource, left, _ in _needs(info, group)}
@@ -219,14 +257,20 @@ class Headroom:
 
 @lru_cache(SIZES_MAX)
 def _amounts(size: Size) -> dict[Resource, int]:
-    return dict(size)
+    """Return the amount of each resource, and the weighted sums of CPUs and memory."""
+    amounts = dict(size)
+    cpus, memory = amounts.get(CPUS, 0), amounts.get(MEMORY, 0)
+    return amounts | {("sum", weight): weight * cpus + memory for weight in GIGABYTES_PER_CPU}
 
 
 @lru_cache(SIZES_MAX)
 def _measures(size: Size) -> list[tuple[Resource, int]]:
     """Return the measures to try for a task of this size, each with the task's own value."""
     measures = (item for item in size if item[0] in (CPUS, MEMORY) or item[0][0] == "generic")
-    return [(TASKS, 1), *sorted(measures)]
+    amounts = _amounts(size)
+    weights = GIGABYTES_PER_CPU if CPUS in amounts and MEMORY in amounts else ()
+    sums = [(("sum", weight), amounts["sum", weight]) for weight in weights]
+    return [(TASKS, 1), *sorted(measures), *sums]
 
 
 def _fewest_to_pay(cost: int, each: int, limits: Iterable[tuple[int, int]]) -> int:

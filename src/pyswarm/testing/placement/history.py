@@ -153,6 +153,7 @@ class Step:
             bounds = bounds and bounds_of(step._restored(), scheduler, bounds)
             if bounds is not None:
                 mark_complete(bounds)
+                bounds = bounds if bounds.has_emptied_nodes() else None
             step._bounds, step._has_bounds = bounds, True
         return bounds
 

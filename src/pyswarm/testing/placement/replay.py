@@ -32,6 +32,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.references import reference_parts, references, with_id_and_name, with_references
 from pyswarm.node.preview import quorum_warning
+from pyswarm.orchestrator.budget import budget_waits
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler.constraint import parse_all
@@ -260,7 +261,11 @@ def _is_at_rest(view: Reader) -> bool:
     if any(_is_in_transit(view, task) for task in view.tasks()):
         return False
     updates = filter(is_updating, view.services())
-    return all(Rollout(service, view).busy for service in updates)
+    return all(
+        Rollout(service, view).busy
+        or budget_waits(service, view.tasks_of_service(service.id), view.node)
+        for service in updates
+    )
 
 
 def _is_in_transit(view: Reader, task: Task) -> bool:

@@ -2,7 +2,10 @@
 
 A *case* is one set of lost nodes. It needs no simulation if there is provably room to spare
 (:mod:`~pyswarm.testing.placement.bounds`). That proof is made once for all cases that differ only
-by interchangeable nodes. Every other case is decided by running the reconcilers in a preview, which
+by interchangeable nodes. The loss of a few nodes from a nearly full fleet is proved by following
+the strategy (:mod:`~pyswarm.testing.placement.few_losses`).
+
+Every other case is decided by running the reconcilers in a preview, which
 takes milliseconds, and if necessary in every order of its events
 (:mod:`~pyswarm.testing.placement.timing`). A proof can only say that a case is survived, so every
 reported failure comes from the reconcilers.
@@ -29,6 +32,7 @@ from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Store
 from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of
+from pyswarm.testing.placement.few_losses import FewLosses
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
 from pyswarm.testing.placement.timing import (
@@ -36,6 +40,7 @@ from pyswarm.testing.placement.timing import (
     Outcome,
     TooManyOrders,
     report_unproved_assertion,
+    work_of,
 )
 from pyswarm.testing.unproved import warn_unproved
 
@@ -44,6 +49,13 @@ PREVIEWS_MAX = 500
 SEARCH_WORK_MAX = 60_000
 """The cases, the previews, and the work on other orders of events that the search for a weakest
 point may spend on showing that no smaller set exists. Each limit amounts to a few seconds."""
+ASSERTION_WORK_MAX = 330_000
+"""The limit for all cases of one assertion, in the unit of ``timing.WORK_MAX``. It is a count, so
+that the result does not depend on the machine."""
+PREVIEWS_WORK = 80_000  # the part of that limit that is left for cases that fail in their preview
+FAILED_PROOF_WORK = 10
+PLACEMENTS_PER_WORK = 2
+BOUNDS_PER_PREVIEW = 4  # the cost of the bounds after a loss, compared with its preview
 QUICK_NODES_MAX = 3  # the orders in which so few nodes are lost are quickly tried
 
 Runs = list[list[str]]
@@ -76,10 +88,12 @@ class Losses:
             settled = settled.at(Outcome(settled.preview().store))
         self._settled, self._ignores_timing = settled, ignores_timing
         self._bounds = settled.bounds()
+        self._few = FewLosses(self._bounds) if self._bounds is not None else None
         preview = settled.take_preview()
         self._store, self._scheduler = preview.store, preview.scheduler
         self._cases = self._previews = 0
         self._search_work = 0  # of all searches for other orders together
+        self._other_work = 0  # of proofs and previews
         self._is_undecided = False  # whether a case had too many orders of events
         self._up = {n.id: n for n in self._store.nodes() if n.state is not NodeState.DOWN}
         self._managers = [node for node in self._store.nodes() if node.role is Role.MANAGER]
@@ -90,15 +104,8 @@ class Losses:
 
         Warns if no failing loss was found, but some case had too many orders of events to decide.
         """
-        if any_of == "node":
-            domains = {id: [id] for id in self._up}
-            classes = self._equal_nodes()
-        else:
-            domains = {}
-            for id, value in label_values(list(self._store.nodes()), any_of).items():
-                if value and id in self._up:
-                    domains.setdefault(f"{any_of}={value}", []).append(id)
-            classes = [[[name]] for name in domains]
+        domains = failure_domains(self._store, any_of)
+        classes = self._equal_nodes() if any_of == "node" else [[[name]] for name in domains]
         if not isinstance(count, int) or not 1 <= count <= len(domains):
             raise InvalidArgument(
                 f"count must be from 1 to {len(domains)}, as that many of {any_of!r} are up, "
@@ -115,6 +122,8 @@ class Losses:
                     outcome = outcome if outcome.events else None
                     return Failure(ids, when, self._quorum_warning(ids), outcome)
                 undecided = undecided or when
+            if self._work_left() <= 0:
+                break
         if undecided:
             report_unproved_assertion(undecided)
         return None
@@ -145,6 +154,12 @@ class Losses:
             warn_unproved(f"a smaller weakest point may exist: {text}")
         return tuple(name for id, name in self._names.items() if id in best)
 
+    def _work_left(self) -> float:
+        """Return how much more work an assertion may do."""
+        placements = self._few.placements if self._few is not None else 0
+        work = self._search_work + self._other_work + placements // PLACEMENTS_PER_WORK
+        return inf if self._ignores_timing else ASSERTION_WORK_MAX - work
+
     def _is_over_budget(self) -> bool:
         return self._previews > PREVIEWS_MAX or self._cases > CASES_MAX
 
@@ -165,7 +180,8 @@ class Losses:
         """
         for numbers in _distributions([sum(map(len, runs)) for runs in classes], size):
             self._cases += 1
-            for case in _cases([(classes[index], number) for index, number in numbers]):
+            cases = _cases([(classes[index], number) for index, number in numbers])
+            for position, case in enumerate(cases):
                 if is_limited and self._is_over_budget():
                     return
                 ids = tuple(id for name in case for id in domains[name])
@@ -173,6 +189,16 @@ class Losses:
                     if not is_limited or self._is_short(ids):
                         yield case, ids, Outcome(self._store)
                     break
+                if not is_limited and self._work_left() <= 0:
+                    yield case, ids, None
+                    return
+                self._other_work += 1
+                if not position and self._bounds is not None:
+                    if self._bounds.survives(ids):
+                        break  # the proof also covers the cases with equal nodes
+                    self._other_work += FAILED_PROOF_WORK
+                if self._few is not None and self._few.survives(ids):
+                    continue
                 try:
                     outcome, is_proved = self._decide_loss(ids, is_limited=is_limited)
                 except TooManyOrders:
@@ -180,7 +206,7 @@ class Losses:
                     yield case, ids, None
                     continue
                 if is_proved:
-                    break  # the proof also covers the cases with equal nodes
+                    break
                 if outcome is not None:
                     yield case, ids, outcome
 
@@ -190,12 +216,15 @@ class Losses:
         """Return an outcome in which a service lacks tasks after the loss of these nodes, or None.
         The second value is whether the bounds prove that no such outcome exists."""
         bounds = self._bounds
-        if bounds is not None and bounds.survives(ids):
-            return None, True
         step = self._lose(ids)
         store = step.preview().store
         if self._lacks_tasks(store):
             return Outcome(store), False
+        self._other_work += work_of(store)
+        work_left = inf if is_limited else self._work_left() - PREVIEWS_WORK
+        if work_left <= 0 and not step.is_certain:
+            raise TooManyOrders
+        self._other_work += BOUNDS_PER_PREVIEW * work_of(store)
         after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
         # The thorough proof may take a second, which is too long for a search that is quick, or for
         # one of many cases.
@@ -207,7 +236,7 @@ class Losses:
             return None, False
         # One search that reaches its limit takes long enough. Later cases get only the first run,
         # which tries the order that is most likely to fail.
-        work_max = 1 if self._is_undecided else inf
+        work_max = 1 if self._is_undecided else work_left
         if is_limited:
             work_max = min(work_max, SEARCH_WORK_MAX - self._search_work)
         try:
@@ -304,6 +333,18 @@ class Losses:
             classes.setdefault(key, []).extend([ids] if is_certain else ([id] for id in ids))
         order = {id: index for index, id in enumerate(self._up)}
         return sorted(classes.values(), key=lambda runs: order[runs[0][0]])
+
+
+def failure_domains(store: Store, any_of: str) -> dict[str, list[str]]:
+    """Return the ids of the nodes that are up, by the node's id or by ``LABEL=VALUE``."""
+    up = {node.id: [node.id] for node in store.nodes() if node.state is not NodeState.DOWN}
+    if any_of == "node":
+        return up
+    domains: dict[str, list[str]] = {}
+    for id, value in label_values(list(store.nodes()), any_of).items():
+        if value and id in up:
+            domains.setdefault(f"{any_of}={value}", []).append(id)
+    return domains
 
 
 def _cases(wanted: Sequence[tuple[Runs, int]]) -> Iterator[list[str]]:

@@ -29,6 +29,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
+from pyswarm.model.draining import is_draining, paces
 from pyswarm.node.context import Context
 from pyswarm.node.nodes import record_status
 from pyswarm.node.preview import Action, Preview, copy_of
@@ -198,7 +199,7 @@ class OrderSearch:
             if (choice := next(choices, None)) is None:
                 return
             self._branches.append((store, attrs.evolve(position), choices))
-        self.work += _size(store)
+        self.work += work_of(store)
         preview = self._start(store)
         if choice:
             self._apply_events(preview, position, choice)
@@ -253,7 +254,7 @@ class OrderSearch:
         return first
 
     def _is_new(self, store: Store, position: _Position) -> bool:
-        self.work += _size(store)
+        self.work += work_of(store)
         known, nodes = len(self._seen), tuple(node.id for node in position.nodes)
         self._seen.add((position.begun, nodes, position.delays, state_of(store)))
         return len(self._seen) > known
@@ -285,13 +286,17 @@ class OrderSearch:
         updating = [service for service in preview.incomplete() if is_updating(service)]
         has_rules = bool(scheduler.on_neighbours or scheduler.filters or not scheduler.spreads)
         delayed = self._next_delayed_on_lost_node(preview, position)
+        paced = _paced_services(preview, position)
         has_placements_ahead = bool(position.nodes or updating or delayed or preview.unplaced())
-        is_plain = not (has_rules or updating or scheduler.policies)
+        is_plain = not (has_rules or updating or paced or scheduler.policies)
         harmless = self._stops_without_effect(preview, position) if is_plain else frozenset()
         if irrelevant := [
             task
             for task in tasks
-            if not (has_placements_ahead and _can_affect_placement(task, has_rules, harmless))
+            if task.service_id not in paced
+            if not (
+                (has_placements_ahead or paced) and _can_affect_placement(task, has_rules, harmless)
+            )
         ]:
             return [_Event("", tasks=tuple(irrelevant))]
         tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.created_at))
@@ -341,6 +346,20 @@ class OrderSearch:
             key=lambda t: (t.start_after, t.node_id in unnoticed, t.service_name, t.slot),
             default=None,
         )
+
+
+def _paced_services(preview: Preview, position: _Position) -> Collection[str]:
+    """Return the services for which any start or stop of a task can affect a placement, because a
+    drain or a preemption may be waiting for their budget, or about to ask it."""
+    store, policies = preview.store, preview.scheduler.policies
+    has_priorities = any(policy.priority for policy in policies.values())
+    may_preempt = has_priorities and (position.nodes or preview.unplaced())
+    paced = {id for id, policy in policies.items() if policy.budget and may_preempt}
+    for node in filter(is_draining, (*store.nodes(), *position.nodes)):
+        for task in filter(_is_wanted, store.tasks_of_node(node.id)):
+            if (service := store.service(task.service_id)) is not None and paces(node, service):
+                paced.add(service.id)
+    return paced
 
 
 def _report_with(tasks: Sequence[Task], action: Action, tx: Transaction, context: Context) -> None:
@@ -401,7 +420,8 @@ def _describe_node_event(store: Store, node: Node) -> str:
     return f"{node.hostname} is set to {node.spec.availability}"
 
 
-def _size(store: Store) -> int:
+def work_of(store: Store) -> int:
+    """Return the work of copying or comparing a swarm, in the unit of :data:`WORK_MAX`."""
     return TURN_WORK + store.count("node") + store.count("service") + store.count("task")
 
 
