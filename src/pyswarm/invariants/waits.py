@@ -17,6 +17,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
+from pyswarm.model.budgets import max_unavailable
 from pyswarm.node.convergence import ConvergenceWatcher
 from pyswarm.store import Reader
 
@@ -53,6 +54,9 @@ def _is_stalled(view: Reader, service: Service) -> bool:
         and task.spec.container != service.spec.task.container
         and (task.slot or not _is_paused(view, task.node_id))
     ]
+    limit = max_unavailable(service.spec, len(live))
+    if limit is not None and sum(map(is_unplaceable, live)) >= limit:
+        return False
     waiting = [task for task in live if task.origin is TaskOrigin.UPDATED and is_unplaceable(task)]
     stopped_for = sum(bool(task.replaces) for task in waiting)
     is_stop_first = config.order is UpdateOrder.STOP_FIRST

@@ -1,0 +1,138 @@
+"""The invariants of planned work, which hold after every commit.
+
+They count from the tasks by themselves, and not with the code that they check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm.invariants.state import Violation
+from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
+from pyswarm.model.policies import policy_of
+from pyswarm.scheduler.node import is_invalid_node
+from pyswarm.store import Change, Commit, Reader
+
+
+def check_planned_work(view: Reader, commit: Commit) -> Iterator[Violation]:
+    """Check the tasks that ``commit`` placed or stopped. ``view`` is the store after it.
+
+    A service that the commit changed is skipped, since the change may have come after the decision.
+    """
+    changed = {change.id: None for change in commit.changes if change.kind == "service"}
+    for change in commit.changes:
+        task = change.new if change.kind == "task" else None
+        service = view.service(task.service_id) if task is not None else None
+        if task is None or service is None or not isinstance(service.spec.mode, Replicated):
+            continue
+        if service.id in changed and _has_new_spec(commit, service):
+            continue
+        was_waiting = change.old is None or change.old.state < TaskState.ASSIGNED
+        if was_waiting and task.state is TaskState.ASSIGNED:
+            yield from _check_limits(view, commit, service, task)
+        elif _is_stop(change):
+            is_gang = policy_of(service.spec).is_gang
+            yield from (_check_gang if is_gang else _check_parallelism)(view, service, change)
+            if change.old.takes_traffic:
+                yield from _check_budget(view, commit, service, change)
+
+
+def _has_new_spec(commit: Commit, service: Service) -> bool:
+    old = next(change.old for change in commit.changes if change.id == service.id)
+    return old is None or old.spec != service.spec
+
+
+def _is_stop(change: Change) -> bool:
+    old, new = change.old, change.new
+    if old is None or new.state is not TaskState.RUNNING:
+        return False
+    return bool(old.desired_state is TaskState.RUNNING and new.desired_state is TaskState.SHUTDOWN)
+
+
+def _wanted(view: Reader, service: Service) -> list[Task]:
+    return [t for t in view.tasks_of_service(service.id) if t.desired_state <= TaskState.RUNNING]
+
+
+def _check_limits(
+    view: Reader, commit: Commit, service: Service, task: Task
+) -> Iterator[Violation]:
+    if any(change.kind == "node" for change in commit.changes):
+        return
+    nodes = [(other, view.node(other.node_id)) for other in _wanted(view, service)]
+    placed = [(t.slot, node) for t, node in nodes if node and t.state >= TaskState.ASSIGNED]
+    for label, limit in policy_of(service.spec).max_replicas_per:
+        value = view.need("node", task.node_id).spec.labels.get(label, "")
+        slots = {slot: None for slot, node in placed if node.spec.labels.get(label, "") == value}
+        if len(slots) > limit:
+            text = f"{task.name} is one of {len(slots)} replicas with {label}={value}"
+            yield Violation("limits per label", text)
+
+
+def _check_gang(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
+    """Check that the loss of a member leaves no gang whose other members run without it."""
+    wanted = _wanted(view, service)
+    is_replaced = any(task.slot == change.new.slot for task in wanted)
+    if change.because.code == "node-lost" and not is_replaced and any(t.node_id for t in wanted):
+        yield Violation("whole gangs", f"the gang of {change.new.name} continues without it")
+
+
+def _check_budget(
+    view: Reader, commit: Commit, service: Service, change: Change
+) -> Iterator[Violation]:
+    """Check that an update, a move or a paced drain stops a task only within the budget."""
+    assert isinstance(service.spec.mode, Replicated)
+    node, code = view.node(change.new.node_id), change.because.code
+    is_drain = code == "node-lost" and node and is_draining(node) and paces(node, service)
+    if not is_drain and code not in ("update-old-task", "moved"):
+        return
+    wanted, replicas = _wanted(view, service), service.spec.mode.replicas
+    limit = max_unavailable(service.spec, replicas)
+    if limit is None and is_drain and is_graceful(node) and service.spec.update:
+        limit, replicas = service.spec.update.parallelism or None, len({t.slot for t in wanted})
+    serving = {task.slot: None for task in wanted if task.takes_traffic}
+    if limit is None or change.new.slot in serving:
+        return
+    for other in commit.changes:  # unplanned losses in the same turn may have come later
+        if other.kind == "task" and other.new and other.new.service_id == service.id:
+            lost_on = view.node(other.new.node_id)
+            is_lost = is_invalid_node(lost_on) and not (lost_on and paces(lost_on, service))
+            if _is_stop(other) and (is_lost or other.because.code == "evicted"):
+                serving[other.new.slot] = None
+    if replicas - len(serving) > limit:
+        text = (
+            f"{change.new.name} was stopped ({code}), and only {len(serving)} of {replicas} serve"
+        )
+        yield Violation("budgets", text)
+
+
+def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
+    """Check that an update empties a slot only while it has emptied fewer slots than its
+    parallelism. A slot does not count if it would be empty without the update too."""
+    status, update = service.update_status, service.spec.update
+    if change.because.code != "update-old-task" or not update or not update.parallelism:
+        return
+    if status is None or status.state is not UpdateState.UPDATING:
+        return
+    emptied: dict[int, None] = {}
+    for task in view.tasks_of_service(service.id):
+        is_new = task.spec_version == service.spec_version and task.created_at >= status.started_at
+        old = view.task(task.replaces) if is_new and task.origin is TaskOrigin.UPDATED else None
+        node = view.node(old.node_id) if old is not None else None
+        is_held = (
+            node and is_draining(node) and (starts_first(node, service) or paces(node, service))
+        )
+        if is_held or not is_invalid_node(node):
+            slot = view.tasks_of_slot(service.id, task.slot)
+            if not any(t.state >= TaskState.RUNNING and _is_successor(t, task) for t in slot):
+                emptied[task.slot] = None
+    if change.new.slot in emptied and len(emptied) > update.parallelism:
+        text = f"the update of {service.spec.name} has emptied the slots {sorted(emptied)}"
+        yield Violation("update parallelism", text)
+
+
+def _is_successor(task: Task, first: Task) -> bool:
+    """Return whether a task is ``first`` or a later task, and has run or failed."""
+    has_come_up = bool(task.running_at) or task.state is not TaskState.SHUTDOWN
+    return task.created_at >= first.created_at and has_come_up
