@@ -239,7 +239,7 @@ class GroupPlacement(Rankings):
         new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
         del self.waiting[task.id]
         self.close(group)
-        is_indexed = self.trees or self.on_neighbours or key[0] in self._task_ids
+        is_indexed = self.trees or self.on_neighbours or key[0] in self._slots
         if shape is self.plain and not is_indexed:  # track(), inlined
             self.tasks[new.id] = info.tasks[new.id] = new
             info.active_tasks += 1

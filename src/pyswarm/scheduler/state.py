@@ -28,6 +28,7 @@ from pyswarm.scheduler.neighbours import ConstrainedService, may_mean, on_neighb
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.reservations import Reservations
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
+from pyswarm.scheduler.slots import SlotIndex
 from pyswarm.scheduler.tree import Tree
 from pyswarm.scheduler.units import same_units
 from pyswarm.scheduler.view import ClusterView
@@ -67,8 +68,8 @@ class ClusterState:
         """The ``tasks`` whose node is unknown, by node id."""
         self.services: dict[str, dict[int, int]] = {}
         """The number of active tasks, by service id and node index."""
-        self._task_ids: dict[str, dict[str, None]] = {}
-        """The ids of the ``tasks`` of those services that :meth:`tasks_of` was asked about."""
+        self._slots: dict[str, SlotIndex] = {}
+        """By service id. An index is created when it is first needed."""
         self.trees: dict[str, list[Tree]] = {}
         self.plain: Shape = Shape(NO_NEEDS)
         """The shape of tasks without any needs, which most tasks have."""
@@ -128,7 +129,7 @@ class ClusterState:
         """Forget a service's labels and policies. Its tasks are removed separately."""
         self.service_labels.pop(service_id, None)
         self.global_jobs.pop(service_id, None)
-        self._task_ids.pop(service_id, None)
+        self._slots.pop(service_id, None)
         if service_id in self.policies:
             self.set_policy(service_id, NO_POLICY, ())
 
@@ -197,12 +198,14 @@ class ClusterState:
 
     def tasks_of(self, service_id: str) -> list[Task]:
         """Return the tasks of a service that are on a known node, including stopping tasks."""
-        if (ids := self._task_ids.get(service_id)) is None:
+        return [self.tasks[id] for ids in self._slots_of(service_id).ids.values() for id in ids]
+
+    def _slots_of(self, service_id: str) -> SlotIndex:
+        if service_id not in self._slots:
             tasks = map(self.tasks.__getitem__, self.stopping)
             stopping = [task for task in tasks if task.service_id == service_id]
-            found = (*self.active_tasks_of(service_id), *stopping)
-            ids = self._task_ids[service_id] = {task.id: None for task in found}
-        return [self.tasks[id] for id in ids]
+            self._slots[service_id] = SlotIndex((*self.active_tasks_of(service_id), *stopping))
+        return self._slots[service_id]
 
     def budget(self, service_id: str) -> Budget | None:
         """Return the state of a service's budget, or None if it has no budget."""
@@ -234,13 +237,21 @@ class ClusterState:
         """Return the node index of each active task of a service that has a successor, either on a
         node or among the waiting ``tasks``."""
         first = next(iter(tasks), None)
-        if first is None or is_job(first) or not any(task.queued_at for task in tasks):
+        if (
+            first is None
+            or is_job(first)
+            or not first.slot
+            or not any(task.queued_at for task in tasks)
+        ):
             return ()
-        active = [t for t in self.tasks_of(first.service_id) if t.desired_state <= COMPLETE]
+        index = self._slots_of(first.service_id)
+        slots = index.shared | {task.slot: None for task in tasks}
+        placed = (self.tasks[id] for slot in slots for id in index.ids.get(slot, ()))
+        active = [task for task in placed if task.desired_state <= COMPLETE]
         newest: dict[int, float] = {}
         for task in (*active, *tasks):
             newest[task.slot] = max(task.created_at, newest.get(task.slot, -inf))
-        replaced = (task for task in active if task.slot and task.created_at < newest[task.slot])
+        replaced = (task for task in active if task.created_at < newest[task.slot])
         return tuple([self.by_id[task.node_id].index for task in replaced])
 
     def counts_of(self, service_id: str) -> dict[int, int]:
@@ -487,8 +498,8 @@ class ClusterState:
 
     def count(self, info: NodeInfo, task: Task) -> None:
         """Add a task to a node, and update the counters and change logs."""
-        if self._task_ids and task.service_id in self._task_ids:
-            self._task_ids[task.service_id][task.id] = None
+        if self._slots and task.service_id in self._slots:
+            self._slots[task.service_id].add(task)
         if info.add(task):
             self.touch_altered(info)
             if is_job(task):
@@ -505,8 +516,8 @@ class ClusterState:
             self.stopping[task.id] = None
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
-        if self._task_ids and task.service_id in self._task_ids:
-            del self._task_ids[task.service_id][task.id]
+        if self._slots and task.service_id in self._slots:
+            self._slots[task.service_id].remove(task)
         if task.id in self.jobs:
             del self.jobs[task.id]
             if self.reservations.reserved:

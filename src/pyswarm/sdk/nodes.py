@@ -339,7 +339,7 @@ def _obstacles(
         waiting.setdefault(task.service_id, []).extend(filter(core.is_unplaced, successors))
         if not successors:
             queued.setdefault(task.service_id, []).append(task.id)
-    obstacles = {}
+    obstacles: dict[str, str] = {}
     for unplaced in filter(None, waiting.values()):
         if reasons := [
             obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
