@@ -116,6 +116,10 @@ class Agent:
         """Return the tasks assigned to this node, as (id, local status)."""
         return self._worker.statuses()
 
+    def unfinished_tasks(self) -> tuple[str, ...]:
+        """Return the ids of the tasks that a stopping agent has yet to end."""
+        return self._worker.unfinished_tasks()
+
     def states_of(self, service_id: str) -> Iterator[TaskState]:
         """Yield the local states of a service's tasks on this node."""
         return self._worker.states_of(service_id)

@@ -132,6 +132,10 @@ class Worker:
         """Whether everything has ended after :meth:`stop`."""
         return self._stopping and not self._unfinished
 
+    def unfinished_tasks(self) -> tuple[str, ...]:
+        """Return the ids of the tasks that have yet to end after :meth:`stop`."""
+        return tuple([id for id, local in self._tasks.items() if local.operation is not None])
+
     def wake_at(self) -> float | None:
         while self._retries:
             due, id = self._retries[0]

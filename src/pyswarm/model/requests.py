@@ -465,6 +465,8 @@ class SetNodeStates:
     """Node states that the leader observed, as (node id, state, message)."""
 
     states: tuple[tuple[str, NodeState, str], ...] = ()
+    stopping_tasks: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
+    """The ids of the tasks that a node which announces its stop has yet to end."""
 
 
 @value

@@ -90,7 +90,7 @@ from pyswarm.node.messages import (
 )
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
-from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, Shutdown, stop_request
+from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, STOPPING_TASKS_FORMAT, Shutdown, stop_request
 from pyswarm.raft import HardState, Message
 from pyswarm.raft.starts import OUTDATED
 from pyswarm.store import Store
@@ -308,9 +308,9 @@ class NodeMachine:
                 # A node may only attach its own containers.
                 as_worker = attrs.evolve(identity, role=Role.WORKER)
                 self._submit(Request("", attachments, as_worker), answer, None)
-            case StopNotice(number, is_ending_tasks):
+            case StopNotice(number, stopping_tasks):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
-                self._submit(stop_request(identity.node_id, is_ending_tasks), answer, None)
+                self._submit(stop_request(identity.node_id, stopping_tasks), answer, None)
             case ForwardReply(number, value, error):
                 self._forwarder.on_reply(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
@@ -647,20 +647,19 @@ class NodeMachine:
             if self.agent.session_id and self.agent.manager is not None:
                 rounds.append((self.agent.manager,))
             rounds.append(self._managers)
-        has_tasks = any(status.state <= TaskState.RUNNING for _, status in self.agent.tasks())
-        is_ending_tasks = has_tasks and not (keep_tasks or self.is_swarm_ending)
-        self._shutdown = Shutdown(self._announce_stop, rounds, is_ending_tasks=is_ending_tasks)
+        reports_tasks = not (keep_tasks or self.is_swarm_ending)
+        tasks = self.agent.tasks() if self._leader_format >= STOPPING_TASKS_FORMAT else ()
+        live = [id for id, status in tasks if reports_tasks and status.state <= TaskState.RUNNING]
+        self._shutdown = Shutdown(self._announce_stop, rounds, live, self.agent.unfinished_tasks)
         self._step_agent(StopAgent(keep_tasks))
 
     def _announce_stop(
-        self, manager: ManagerAddress | None, is_ending_tasks: bool, done: Done
+        self, manager: ManagerAddress | None, tasks: tuple[str, ...], done: Done
     ) -> None:
         if manager is None:
-            self._submit(stop_request(self.node_id, is_ending_tasks), done, None)
+            self._submit(stop_request(self.node_id, tasks), done, None)
         else:
-            self._forwarder.ask(
-                manager, lambda number: StopNotice(number, is_ending_tasks), done, self._now
-            )
+            self._forwarder.ask(manager, lambda number: StopNotice(number, tasks), done, self._now)
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:

@@ -53,8 +53,9 @@ class StopNotice:
     """A worker announces that it stops. Any manager passes the notice on to the leader."""
 
     number: int
-    is_ending_tasks: bool = attrs.field(default=False, metadata=since(5))
-    """Whether a second notice will follow when the worker's tasks have ended."""
+    stopping_tasks: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
+    """The ids of the tasks that the worker has yet to end. Another notice follows if there are
+    any."""
 
 
 @value

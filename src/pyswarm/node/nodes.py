@@ -9,6 +9,7 @@ membership.
 from __future__ import annotations
 
 import hmac
+from collections.abc import Iterable
 from itertools import islice
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
@@ -205,20 +206,22 @@ def set_node_states(tx: Transaction, request: SetNodeStates, context: Context) -
         if node is None:
             continue
         if node.state is state:
-            if is_ending_tasks(node) and message == STOPPED:
-                _record_ended_tasks(tx, node)
+            # Only a repeated announcement counts: a first one may come from an earlier run.
+            if is_ending_tasks(node):
+                _record_ended_tasks(tx, node, request.stopping_tasks)
             continue
         if node.state is not NodeState.DOWN or not has_stopped(node):
             set_node_state(tx, node, state, message)
 
 
-def _record_ended_tasks(tx: Transaction, node: Node) -> None:
-    """Record that a node which stops cleanly has ended its tasks, so that they are replaced at
-    once. Tasks that are bound to the node wait for its return, or until it is down."""
-    set_node_state(tx, node, node.state, STOPPED)
+def _record_ended_tasks(tx: Transaction, node: Node, stopping: Iterable[str]) -> None:
+    """Record that a node which stops cleanly has ended all its tasks but ``stopping``, so that they
+    are replaced at once. Tasks that are bound to the node wait until it returns or is down."""
+    if not (unfinished := dict.fromkeys(stopping)):
+        set_node_state(tx, node, node.state, STOPPED)
     for task in tx.tasks_of_node(node.id):
         service = tx.service(task.service_id)
-        if service is None or not may_hold_node(task):
+        if service is None or not may_hold_node(task) or task.id in unfinished:
             continue
         is_bound = is_pinned(service) or policy_of(service.spec).is_sticky or has_local_data(task)
         if task.desired_state > TaskState.COMPLETE or not is_bound:

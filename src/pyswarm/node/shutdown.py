@@ -2,8 +2,8 @@
 
 1. It announces that it stops. The leader marks it as *disconnected*, so that it gets no new tasks.
 2. A leader then transfers the leadership to a voter that is not stopping.
-3. If it had to end tasks, it announces its stop again once they have ended. The leader then
-   replaces them at once (:mod:`pyswarm.model.stopping`).
+3. If it had to end tasks, it repeats the announcement whenever some of them have ended. The leader
+   replaces those at once (:mod:`pyswarm.model.stopping`).
 4. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
    (:mod:`pyswarm.node.voters`). It keeps answering meanwhile, since that change may need its vote.
 
@@ -29,6 +29,7 @@ from pyswarm.node.membership import node_of_member
 from pyswarm.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
 
 STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
+STOPPING_TASKS_FORMAT = 5  # the format from which the announcement lists the stopping tasks
 
 HAND_OVER_S = 1.0
 """How long a node waits for the answer to its announcement, and how long a leader waits for its
@@ -36,31 +37,32 @@ successor, counted from when the node's tasks have ended."""
 
 RETRY_S = 0.05  # the pause before an announcement is repeated, as during an election
 
-Announce = Callable[[ManagerAddress | None, bool, Done], None]
-"""Sends the announcement to a manager; None stands for this node's own manager role. The flag says
-whether the node is still ending its tasks."""
+Announce = Callable[[ManagerAddress | None, tuple[str, ...], Done], None]
+"""Sends the announcement to a manager; None stands for this node's own manager role. The second
+argument has the ids of the tasks that have yet to end."""
 
 
-def stop_request(node_id: str, is_ending_tasks: bool = False) -> Request:
+def stop_request(node_id: str, tasks: tuple[str, ...] = ()) -> Request:
     """Return the request that announces a node's stop. It needs no id, as it can be repeated."""
-    message = STOPPING if is_ending_tasks else STOPPED
-    return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, message),)))
+    message = STOPPING if tasks else STOPPED
+    return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, message),), tasks))
 
 
 class Shutdown:
     """The clean stop of one node. A worker sends its announcement to each group of managers in
-    ``rounds`` in turn, until a manager accepts it."""
+    ``rounds`` in turn, until a manager accepts it. ``tasks`` are the tasks whose end it reports."""
 
     def __init__(
         self,
         announce: Announce,
         rounds: Sequence[Sequence[ManagerAddress]],
-        *,
-        is_ending_tasks: bool = False,
+        tasks: Sequence[str] = (),
+        unfinished_tasks: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
         self._announce = announce
         self._all_rounds, self._rounds = rounds, list(rounds)
-        self._is_ending_tasks = is_ending_tasks  # whether a second announcement is still to begin
+        self._tasks = tuple(tasks)  # those that the current announcement lists
+        self._unfinished_tasks = unfinished_tasks
         self._now = self._retry_at = -inf
         self._unanswered = 0
         self._is_announced = False
@@ -74,8 +76,8 @@ class Shutdown:
     def work(self, manager: Manager | None, now: float) -> None:
         """Take the next step, if one is due."""
         self._now = now
-        if self._is_announced and self._is_ending_tasks and now >= self._tasks_ended_at:
-            self._is_announced = self._is_ending_tasks = False
+        if self._has_more_to_announce():
+            self._is_announced, self._tasks = False, self._unfinished_tasks()
             self._rounds, self._unanswered, self._retry_at = list(self._all_rounds), 0, -inf
         if self._is_announced:
             if manager is not None and (successor := _successor(manager)) is not None:
@@ -91,12 +93,18 @@ class Shutdown:
     def _send_announcement(self, managers: Sequence[ManagerAddress | None]) -> None:
         self._unanswered = len(managers)
         for manager in managers:
-            is_first = self._is_ending_tasks
-            self._announce(manager, is_first, partial(self._on_reply, is_first))
+            self._announce(manager, self._tasks, partial(self._on_reply, self._tasks))
 
-    def _on_reply(self, is_first: bool, _: object, error: SwarmError | None) -> None:
-        if is_first is not self._is_ending_tasks:
-            return  # a late answer to the first announcement
+    def _has_more_to_announce(self) -> bool:
+        """Return whether tasks have ended since the announcement that the leader has accepted."""
+        if not self._is_announced or not self._tasks:
+            return False
+        unfinished = dict.fromkeys(self._unfinished_tasks())
+        return not all(id in unfinished for id in self._tasks)
+
+    def _on_reply(self, tasks: tuple[str, ...], _: object, error: SwarmError | None) -> None:
+        if tasks != self._tasks:
+            return  # a late answer to an earlier announcement
         self._unanswered -= 1
         self._is_announced |= error is None
         if not self._is_announced and not self._unanswered:
@@ -105,8 +113,8 @@ class Shutdown:
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next step or of the deadline, or None."""
         at = self._deadline if self._is_announced else min(self._deadline, self._retry_at)
-        if self._is_announced and self._is_ending_tasks:
-            at = min(at, self._tasks_ended_at)
+        if self._has_more_to_announce():
+            at = self._now
         return None if at == inf else at
 
     def is_over(self, manager: Manager | None, now: float) -> bool:
@@ -119,7 +127,7 @@ class Shutdown:
             self._deadline = self._tasks_ended_at + limit
         if now >= self._deadline:
             return True
-        if hands_over_vote or (self._is_announced and self._is_ending_tasks):
+        if hands_over_vote or (self._is_announced and self._tasks):
             return False
         if manager is None:
             return self._is_announced or not (self._unanswered or self._rounds)

@@ -217,3 +217,30 @@ async def test_a_wrong_budget_or_limit_is_refused(options):
     async with running() as world:
         with pytest.raises(InvalidArgument, match=r"max.(unavailable|replicas.per)"):
             await world.cluster.services.create("web", image="app", **options)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "worker"])
+async def test_a_slow_task_of_a_stopping_node_delays_only_its_own_replacement(role):
+    started = []
+
+    async def app(task):
+        started.append(task.service_name)
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(30 if task.service_name == "slow" else 0)
+
+    async with LocalSwarm(3, 1, images={"app": app}, virtual_time=True, seed=1) as swarm:
+        leader = await swarm.leader()
+        follower = next(node for node in swarm.managers if node is not leader)
+        stopped = {"leader": leader, "follower": follower, "worker": swarm["node-4"]}[role]
+        here = {"affinities": {f"node.id=={stopped.node_id}": 1}, "stop_grace_period": 60}
+        for name in ("slow", "quick"):
+            await (await leader.services.create(name, image="app", **here)).wait_converged()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(swarm.stop, stopped)
+            await trio.sleep(4)
+            assert started[2:] == ["quick"]
+        await swarm.advance(1)
+        assert started[2:] == ["quick", "slow"]
