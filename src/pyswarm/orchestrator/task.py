@@ -352,6 +352,9 @@ def waits_for_successor(view: Reader, service: Service, task: Task, node: Node |
 def successor_origin(task: Task, service: Service) -> TaskOrigin:
     """Return the origin of the task that follows ``task`` in its slot. If a task of an update lost
     its node or its room before it ran, the update must wait for its successor instead."""
+    status = service.update_status
+    if status is None or max(task.created_at, task.start_after) < status.started_at:
+        return TaskOrigin.RESTARTED  # the task belongs to an earlier update, if to any
     is_of_update = task.origin is TaskOrigin.UPDATED and task.spec_version == service.spec_version
     has_come_up = task.running_at or ended_by_itself(task)
     return TaskOrigin.UPDATED if is_of_update and not has_come_up else TaskOrigin.RESTARTED
