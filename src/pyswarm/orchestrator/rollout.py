@@ -36,6 +36,7 @@ from heapq import heapify, heappop, heappush
 
 import attrs
 
+from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
 from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
@@ -284,7 +285,9 @@ class Rollout:
         for task in reversed(tasks):
             if not self.owns(task, reader):
                 continue
-            if task.running_at or has_ended(task):
+            # If a task lost its node before it ran, the update waits for its successor.
+            awaits_successor = is_wanted(task) and not ended_by_itself(task)
+            if task.running_at or (has_ended(task) and not awaits_successor):
                 running_since = task.running_at or reported_at(task)
                 if self.has_created(task):
                     return SlotPhase.UP, running_since
