@@ -184,7 +184,12 @@ class Founder:
                 owner, key = layout.owner_name(swarm.id, 0), layout.backup_key(swarm)
             else:
                 return outcome
-            claim = head.successor(owner, addrs=(addr,) if addr else (), is_closed=False)
+            claim = head.successor(
+                owner,
+                addrs=(addr,) if addr else (),
+                is_closed=False,
+                token_time=head.token_time + TOKEN_MARGIN_S,  # it may grant some and then die
+            )
             if (yield from create_exclusively(reader.codec, claim, key)):
                 return outcome
 

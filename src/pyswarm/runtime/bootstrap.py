@@ -657,7 +657,11 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Pre
 
     async def prepare() -> PreparedNode:
         check_not_backup(settings.state_dir)
-        disk, recovered = await reopen_disk(settings.state, how)
+        path = settings.state_dir
+        is_unlocked = isinstance(path, str | os.PathLike) and not FileDirectory.is_locked(path)
+        # The backup's unlock key would lock a new directory before anything is restored to it.
+        options = ReopenOptions() if settings.backup is not None and is_unlocked else how
+        disk, recovered = await reopen_disk(settings.state, options)
         if recovered.record is None or recovered.is_init_unfinished:
             await disk.aclose()
             if settings.backup is None:

@@ -108,14 +108,19 @@ class CloudStore:
         retries = {"max_retries": 2, "retry_timeout": timedelta(seconds=5)}
         options: dict[str, Any] = {"retry_config": retries, **policy.options}
         variables = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-        endpoints = (options.get("endpoint"), *map(os.environ.get, variables))
-        if str(next(filter(None, endpoints), "")).startswith("http://"):
+        is_s3 = policy.location.startswith("s3:")
+        endpoints = (options.get("endpoint"), *map(os.environ.get, variables if is_s3 else ()))
+        endpoint = next((str(given) for given in endpoints if given is not None), "https://")
+        if not endpoint.startswith(("http://", "https://")):  # obstore would panic
+            raise InvalidArgument("the backup's endpoint must begin with http:// or https://")
+        if endpoint.startswith("http://"):
             options["client_options"] = {"allow_http": True, **options.get("client_options", {})}
         try:
             self._store: Any = obstore.store.from_url(policy.location, **options)
         except (obstore.exceptions.BaseError, TypeError, ValueError) as error:
             raise InvalidArgument(
-                f"the backup location {policy.location} or its options are invalid: {_cause(error)}"
+                f"the location {policy.location} or its options are invalid: {_cause(error)}",
+                hint="if they are right, check that this host has CA certificates",
             ) from None
 
     def get(self, name: str) -> bytes | None:
@@ -242,7 +247,10 @@ class BackupLocation:
                 return await trio.to_thread.run_sync(
                     function, *args, abandon_on_cancel=True, limiter=self._threads
                 )
-            except Exception as error:  # obstore raises classes of its own and built-in ones
+            except BaseException as error:
+                # obstore raises its own classes and built-in ones, and panics for some bad URLs.
+                if not isinstance(error, Exception) and type(error).__name__ != "PanicException":
+                    raise
                 cause = _cause(error)
         raise BackupUnavailable(
             f"the backup at {self.policy.location} cannot be reached: {cause}",

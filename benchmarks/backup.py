@@ -1,0 +1,239 @@
+"""A continuous backup in SeaweedFS: what a kill loses, and what writes, restores and idling cost.
+
+It needs the program ``weed`` (``seaweedfs`` on conda-forge), which it runs on the loopback
+interface. ``--parts`` selects the measurements.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import tempfile
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import harness
+import trio
+from harness import Row, row
+from harness.processes import answer, command, free_ports
+from harness.runner import Unavailable
+
+import pyswarm
+from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups.requests import Get, List
+from pyswarm.runtime.object_store import BackupLocation
+
+SECRET = "the secret of this benchmark's swarms"
+KEY = "benchmark"  # the access key and its secret
+PARTS = ("loss", "writes", "restore", "idle")
+CONFIG_BYTES = 256 * 1024
+
+
+@dataclass(frozen=True)
+class Counter:
+    number: int
+    written_at: float
+
+
+@contextmanager
+def seaweedfs(directory: Path) -> Iterator[str]:
+    """Run a server with the bucket ``swarms``, and yield its endpoint."""
+    if shutil.which("weed") is None:
+        raise Unavailable("it needs SeaweedFS; install seaweedfs from conda-forge")
+    directory.mkdir()
+    names = [
+        f"-{part}.port{grpc}"
+        for part in ("s3", "master", "volume", "filer")
+        for grpc in ("", ".grpc")
+    ]
+    ports = free_ports(len(names))
+    options = ["-s3", "-ip=127.0.0.1", "-master.telemetry=false", "-s3.port.iceberg=0"]
+    options += [f"-dir={directory}", "-master.volumeSizeLimitMB=512", "-volume.max=64"]
+    options += [f"{name}={port}" for name, port in zip(names, ports, strict=True)]
+    identities = [
+        {"name": "anonymous", "actions": ["Admin", "Write"]},  # to create the bucket
+        {"name": KEY, "actions": ["Admin"], "credentials": [{"accessKey": KEY, "secretKey": KEY}]},
+    ]
+    (directory / "s3.json").write_text(json.dumps({"identities": identities}))
+    line = ["weed", "server", *options, f"-s3.config={directory / 's3.json'}"]
+    endpoint, environment = f"http://127.0.0.1:{ports[0]}", {"PATH": os.environ["PATH"]}
+    with subprocess.Popen(line, env=environment, stderr=subprocess.DEVNULL) as server:
+        try:
+            put_when_ready(f"{endpoint}/swarms", b"")
+            put_when_ready(f"{endpoint}/swarms/ready", b"1")  # this allocates its volumes
+            yield endpoint
+        finally:
+            server.kill()
+
+
+def put_when_ready(url: str, data: bytes) -> None:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            opener.open(urllib.request.Request(url, data, method="PUT")).close()
+            return
+        except OSError as error:
+            if time.monotonic() > deadline:
+                raise Unavailable(f"SeaweedFS does not start: {error}") from None
+        time.sleep(0.2)
+
+
+def policy(endpoint: str, name: str) -> BackupPolicy:
+    options = {
+        "endpoint": endpoint,
+        "region": "local",
+        "access_key_id": KEY,
+        "secret_access_key": KEY,
+    }
+    return BackupPolicy(f"s3://swarms/{name}", secret=SECRET, options=options)
+
+
+async def replica(endpoint: str, name: str, peers: list[str], number: int, seconds: float) -> None:
+    """Run one replica without a disk. The first one writes, and reports each acknowledgement."""
+    options = {"listen_addr": peers[number], "backup": policy(endpoint, name)}
+    async with Cluster.form(None, peers=peers, secret=SECRET, **options) as cluster:
+        with trio.move_on_after(seconds):
+            for count in range(10**9 if number == 0 else 0):
+                with trio.CancelScope(shield=True):
+                    await cluster.objects(Counter).apply("c", Counter(count, now := time.time()))
+                    answer([count, now])
+                await trio.sleep(0.005)
+            await trio.sleep_forever()
+
+
+async def last_counter(state_dir: Path) -> Counter:
+    async with Cluster.open(
+        state_dir, listen_addr="127.0.0.1:0", force_new_cluster=True
+    ) as cluster:
+        await cluster.wait_ready()
+        return (await cluster.objects(Counter).get("c")).spec
+
+
+def lose_replicas(endpoint: str, root: Path, name: str, seconds: float, *, kill: bool) -> Counter:
+    """Return how far the backup is behind the last acknowledged write after all replicas end."""
+    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    with ExitStack() as stack:
+        lines = [
+            command(replica, endpoint, name, peers, n, 1e6 if kill else seconds) for n in range(3)
+        ]
+        children = [
+            stack.enter_context(
+                subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+            )
+            for line in lines
+        ]
+        for child in children if kill else ():
+            stack.callback(child.kill)
+        began = None
+        for line in children[0].stdout:
+            last = Counter(*json.loads(line))
+            began = began or last.written_at
+            if kill and last.written_at > began + seconds:
+                for child in children:
+                    child.kill()
+    pyswarm.restore(policy(endpoint, name), root / name)
+    restored = trio.run(last_counter, root / name)
+    return Counter(last.number - restored.number, last.written_at - restored.written_at)
+
+
+def loss(endpoint: str, root: Path, rounds: int) -> Iterator[Row]:
+    workload = "3 replicas without disks, one writes every 5 ms"
+    kills = [
+        lose_replicas(endpoint, root, f"kill-{n}", 3 + n / rounds, kill=True) for n in range(rounds)
+    ]
+    worst = max(one.written_at for one in kills)
+    yield row(f"lost by kill -9 of all, worst of {rounds}", worst, "s", workload)
+    stop = lose_replicas(endpoint, root, "stop", 2.5, kill=False)
+    yield row("lost by a clean stop of all", stop.number, "writes", workload)
+
+
+async def write_rates(endpoint: str, root: Path, rounds: int) -> list[Row]:
+    """Let two managers take turns, each long enough for several uploads."""
+    workload = "1 manager on disk, sequential writes"
+    rates: list[list[float]] = [[], []]
+    cpu: list[list[float]] = [[], []]
+    async with (
+        Cluster.init(state_dir=root / "plain") as plain,
+        Cluster.init(state_dir=root / "backed", backup=policy(endpoint, "writes")) as backed,
+    ):
+        for which in [0, 1, 1, 0] * rounds:
+            counters, count = (plain, backed)[which].objects(Counter), 0
+            began, used = time.perf_counter(), time.process_time()
+            while (elapsed := time.perf_counter() - began) < 3:
+                await counters.apply("c", Counter(count := count + 1, began))
+            rates[which].append(count / elapsed)
+            cpu[which].append((time.process_time() - used) / count)
+    without, with_backup = map(statistics.median, rates)
+    return [
+        row("without a backup", without, "writes/s", workload),
+        row("with / without", with_backup / without, "x", workload),
+        row(
+            "CPU for a write, with / without",
+            statistics.median(cpu[1]) / statistics.median(cpu[0]),
+            "x",
+            workload,
+        ),
+    ]
+
+
+async def restore_times(endpoint: str, root: Path, mebibytes: int) -> list[Row]:
+    workload, backup = f"{mebibytes} MiB of configs", policy(endpoint, "restore")
+    count = mebibytes * 2**20 // CONFIG_BYTES
+    async with Cluster.init(state_dir=root / "large") as cluster:
+        for number in range(count):
+            await cluster.configs.create(f"config-{number}", os.urandom(CONFIG_BYTES))
+    async with Cluster.open(root / "large", backup=backup) as cluster:
+        await cluster.wait_ready()
+
+    def download():
+        yield Get([*(yield List("snapshots", 1000)), *(yield List("log", 1000))])
+
+    began = time.perf_counter()
+    await BackupLocation(backup).run(download())
+    async with Cluster.open(root / "large") as cluster:
+        await cluster.wait_ready()
+        floor = time.perf_counter() - began
+    began = time.perf_counter()
+    async with Cluster.open_or_init(root / "restored", backup=backup) as cluster:
+        assert len(await cluster.configs.list()) == count
+        restore = time.perf_counter() - began
+    return [
+        row("download the objects and open the state directory", floor, "s", workload),
+        row("restore / that", restore / floor, "x", workload),
+    ]
+
+
+async def idle_requests(endpoint: str, minutes: float) -> Row:
+    async with Cluster.init(backup=policy(endpoint, "idle")) as cluster:
+        await trio.sleep(5)
+        location = cluster._backend.node.backup.location
+        before = location.requests
+        await trio.sleep(60 * minutes)
+        return row("requests", (location.requests - before) / minutes, "per minute", "idle swarm")
+
+
+def measure(
+    parts: Sequence[str] = PARTS, rounds: int = 5, mebibytes: int = 100, idle_minutes: float = 2.0
+) -> Iterator[Row]:
+    """Run the measurements against one server."""
+    with tempfile.TemporaryDirectory() as name, seaweedfs((root := Path(name)) / "s3") as endpoint:
+        if "loss" in parts:
+            yield from loss(endpoint, root, rounds)
+        if "writes" in parts:
+            yield from trio.run(write_rates, endpoint, root, rounds)
+        if "restore" in parts:
+            yield from trio.run(restore_times, endpoint, root, mebibytes)
+        if "idle" in parts:
+            yield trio.run(idle_requests, endpoint, idle_minutes)
+
+
+if __name__ == "__main__":
+    harness.main(measure, parts=PARTS)
