@@ -1,6 +1,7 @@
 """Bugs that the simulators must find, planted in the product by tests alone."""
 
 from planted import (
+    backup_bugs,
     contention_bugs,
     formation_bugs,
     history_bugs,
@@ -13,6 +14,7 @@ from planted.table import BUGS, hunt, violation
 
 __all__ = [
     "BUGS",
+    "backup_bugs",
     "contention_bugs",
     "formation_bugs",
     "history_bugs",

@@ -13,6 +13,7 @@ import pytest
 
 from formation_simulation import FormationSimulation
 from pyswarm.sim import Simulation
+from pyswarm.sim.backups import BackupSimulation
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.shrinking import Shrinker
 from pyswarm.testing.raft.sim import run_seed
@@ -30,7 +31,7 @@ class Bug:
     name: str
     plant: Callable[[Patch], None]
     histories: str
-    """``raft``, ``formation``, or the workload of whole swarms whose histories show it."""
+    """``raft``, ``formation``, ``backup``, or the workload whose histories show it."""
     seed: int
     """A seed that finds it; others do after a change of the histories."""
     finds: str
@@ -72,6 +73,10 @@ def violation(bug: Bug, seed: int) -> str:
                 run_seed(seed)
             elif bug.histories == "formation":
                 FormationSimulation(seed).run()
+            elif bug.histories == "backup":
+                return next(
+                    (str(one) for one in BackupSimulation(seed).run() if bug.finds in str(one)), ""
+                )
             else:
                 Simulation(seed, workload=bug.histories).run(SECONDS)
         except Found as found:

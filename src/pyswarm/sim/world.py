@@ -279,6 +279,17 @@ class World:
         self.entered(host, Role.MANAGER)
         self._start(host, record, bootstrap=swarm)
 
+    def install(
+        self, host: SimulatedHost, record: NodeRecord, swarm: Swarm, log: RecoveredLog | None = None
+    ) -> None:
+        """Start the only manager of ``swarm`` on an empty host: from a restored ``log``, or else as
+        its founder."""
+        self._swarm = swarm
+        host.disk.save(RECORD, record.to_bytes())
+        if log is not None:
+            host.disk.stored.write(log.snapshot, log.hard_state, log.entries)
+        self._start(host, record, bootstrap=swarm if log is None else None)
+
     def force_new_cluster(self, host: SimulatedHost) -> None:
         """Restart a running manager as the only member of its swarm, as an operator does after the
         loss of the quorum."""

@@ -1,0 +1,19 @@
+"""Swarms that share a backup location have one writer, and restore what they acknowledged."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from pyswarm.sim.backups import BackupSimulation
+
+
+@pytest.mark.parametrize("seeds", [(0, 41), pytest.param(range(1, 31), marks=pytest.mark.long)])
+def test_the_backup_has_one_writer_and_restores_a_prefix(seeds) -> None:
+    counts: Counter[str] = Counter()
+    for seed in seeds:
+        simulation = BackupSimulation(seed)
+        assert simulation.run() == [], f"seed {seed}"
+        counts.update(simulation.counts)
+    assert counts["restores"] and counts["clean stops"] and counts["writes"]
