@@ -44,6 +44,7 @@ from pyswarm.sim.workloads.locks import LocksWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.objects import ObjectWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
+from pyswarm.sim.workloads.planned import PlannedWorkload
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
 from pyswarm.sim.workloads.replicas import ReplicaWorkload
@@ -98,6 +99,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "capacity": CapacityWorkload,
     "policies": PolicyWorkload,
     "contention": ContentionWorkload,
+    "planned": PlannedWorkload,
     "large": LargeWorkload,
     "locks": LocksWorkload,
     "objects": ObjectWorkload,

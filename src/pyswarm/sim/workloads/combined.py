@@ -25,6 +25,7 @@ from pyswarm.sim.workloads.controllers import ControllerWorkload
 from pyswarm.sim.workloads.disasters import DisasterWorkload
 from pyswarm.sim.workloads.locks import LocksWorkload
 from pyswarm.sim.workloads.objects import ObjectWorkload
+from pyswarm.sim.workloads.planned import PlannedChanges
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
@@ -71,6 +72,7 @@ PARTS: dict[str, Callable[[World, Rng], Workload]] = {
     "objects": partial(ObjectWorkload, every_s=1.0),
     "controllers": partial(ControllerWorkload, every_s=1.5),
     "calls": partial(CallWorkload, every_s=0.7),
+    "planned": partial(PlannedChanges, every_s=2.0),
     "rotations": partial(_Rotations, every_s=8.0),
 }
 """The workloads that share the platform's swarm, by name."""
