@@ -1188,6 +1188,8 @@ class NodeHandle(Handle[Node]):
         wait: bool = False,
         timeout: float | None = None,
         order: UpdateOrder | str | None = None,
+        graceful: bool = False,
+        force: bool = False,
     ) -> None:
         """Move the node's tasks elsewhere, and give it no new ones.
 
@@ -1196,9 +1198,21 @@ class NodeHandle(Handle[Node]):
         (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
         global services and jobs stop at once.
 
+        The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
+        With ``graceful``, every other service is paced by its update parallelism, and an order from
+        an earlier drain no longer applies. ``force`` ignores all budgets, also for a drain that is
+        waiting already.
+
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
         both name the tasks, and the node stays drained.
+        """
+    def maintenance(self, *, timeout: float | str | None = None) -> Startable[NodeHandle]:
+        """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
+
+        The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
+        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
+        has its former availability, even if the block has failed or could not begin.
         """
     def pause(self) -> None:
         """Give the node no new tasks; it keeps its current tasks."""
