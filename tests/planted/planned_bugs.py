@@ -19,7 +19,7 @@ def drains_without_asking_the_budget(patch: Patch) -> None:
     patch.setattr("pyswarm.orchestrator.moves._Pace.may_stop", lambda self, task, node: True)
 
 
-@planted("planned", seed=37, finds="update parallelism")
+@planted("planned", seed=74, finds="update parallelism")
 def passes_over_a_slot_that_the_update_emptied(patch: Patch) -> None:
     """An update continues whenever its new task finds no node."""
     patch.setattr("pyswarm.orchestrator.rollout._lost_its_node", lambda task, *_: bool(task.err))
