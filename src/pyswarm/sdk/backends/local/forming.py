@@ -64,7 +64,7 @@ from pyswarm.node.formation import (
     unanswered_peers_error,
 )
 from pyswarm.node.inputs import RefuseDisk
-from pyswarm.node.manager import LEFT_OUT, STRAY
+from pyswarm.node.manager import LEFT_OUT, RECOVERING, STRAY
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.node.peer_watch import WATCH_EVERY_S, PeerWatch, foreign_problem, has_missed_rotation
 from pyswarm.node.rescue import was_left_out
@@ -317,7 +317,7 @@ class ReplicaStartup:
         record, log = recovered.record, recovered.log
         if record is None or recovered.is_init_unfinished:
             return ""
-        if self._refusal:
+        if self._refusal not in ("", RECOVERING):  # a completed recovery has lifted its refusal
             return self._refusal
         if log is not None and log.hard_state.starts.refusal:
             return log.hard_state.starts.refusal
