@@ -96,7 +96,7 @@ class PeerState:
     voters: tuple[str, ...] = attrs.field(default=(), converter=tuple[str, ...])
     """The node ids of the voters in its latest configuration."""
     current_at: float = 0.0
-    """The time up to which its copy of the state is known to have been current."""
+    """The time of the last change in its copy of the state."""
     is_superseded: bool = False
     """Whether its swarm accepts no writes, because the backup has continued without it."""
 
@@ -321,7 +321,7 @@ def _with_log_state(own: PeerState, manager: Manager) -> PeerState:
         log_term=replica.last_term,
         log_index=replica.last_index if is_usable else 0,
         voters=tuple(node_of_member(member).node_id for member in members if member.voter),
-        current_at=max(manager.confirmed_at, manager.store.stamp),
+        current_at=manager.store.stamp,
         is_superseded=is_superseded(manager.store, replica),
     )
 

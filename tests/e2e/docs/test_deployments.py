@@ -15,6 +15,7 @@ import pyswarm
 from engines import IMAGE, engine
 from swarms import free_ports
 
+HERE = Path(__file__).parent
 EXAMPLES = Path(__file__).parents[3] / "examples"
 DEPLOY = EXAMPLES / "deploy"
 SECRET = pyswarm.new_secret()
@@ -230,3 +231,59 @@ def test_a_kubernetes_api_server_accepts_the_manifests(kubectl):
         peers = json.loads(kubectl("get", "-n", kind, "service", name, "-ojson"))["spec"]
         assert (peers["clusterIP"], peers["publishNotReadyAddresses"]) == ("None", True)
         assert peers["selector"] == pod["metadata"]["labels"]
+
+
+KUBERNETES = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+KUBERNETES += ("kubelet", "kubectl", "coredns", "containerd", "ctr", "runc", "busybox", "iptables")
+
+
+@pytest.mark.long
+@needs(*KUBERNETES, "weed")
+@pytest.mark.skipif(os.geteuid() != 0, reason="a kubelet needs root")
+@pytest.mark.skipif(not Path("/usr/lib/cni/ptp").exists(), reason="not installed: CNI plugins")
+def test_diskless_pods_keep_every_write_on_a_restricted_kubernetes(tmp_path):
+    pytest.importorskip("fastapi")
+    pytest.importorskip("obstore")
+    command = ["bash", HERE / "kube.sh", sys.executable, HERE / "kubernetes_scenario.py", tmp_path]
+    with subprocess.Popen(command, env={"PATH": os.environ["PATH"]}) as kubernetes:
+        try:
+            assert kubernetes.wait(2 * STEP_S) == 0
+        finally:
+            kubernetes.terminate()  # this lets the script remove its cgroups
+
+
+@pytest.mark.long
+@needs("docker", "docker-compose")
+def test_the_data_survives_compose_down_and_up(tmp_path):
+    pytest.importorskip("fastapi")
+    mounts, command = image_contents()
+    app = {"image": IMAGE, "working_dir": "/data", "volumes": mounts, "command": command}
+    app["environment"] = {"PATH": f"{Path(sys.executable).parent}:/bin"}
+    (override := tmp_path / "override.yaml").write_text(json.dumps({"services": {"app": app}}))
+    options = ("--dns=127.0.0.1", "--cgroup-parent=/")
+    with engine("docker", has_network=True, options=options) as dockerd:
+
+        def compose(*arguments):
+            files = ("--project-name=shop", "-f", DEPLOY / "compose.yaml", "-f", override)
+            environment = {"DOCKER_HOST": dockerd.address, "DOCKER_CONFIG": str(tmp_path)}
+            return run("docker-compose", *files, *arguments, **environment)
+
+        def objects(arguments, text=""):
+            script = f"echo '{text}' | PYSWARM_SECRET=$SECRET pyswarm --on pyswarm://app object"
+            return compose("exec", "-T", "app", "sh", "-c", f"{script} {arguments}")
+
+        def up():
+            compose("up", "--detach", "--no-build", "--pull=never")
+            until(lambda: compose("logs").count("Uvicorn running") == 3)
+
+        try:
+            up()
+            objects("apply -f -", "{kind: Setting, name: greeting, spec: {value: hello}}")
+            compose("down")
+            up()
+            assert json.loads(objects("get Setting greeting"))["spec"] == {"value": "hello"}
+            assert "form.founding" not in compose("logs")
+        finally:
+            with suppress(AssertionError):
+                print(compose("logs", "--timestamps"))  # shown if the test fails
+            compose("down", "--volumes", "--timeout=0")
