@@ -218,7 +218,7 @@ if TYPE_CHECKING:
     )
     from pyswarm.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
     from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced
-    from pyswarm.sdk.rescue import Recovery as Recovery
+    from pyswarm.sdk.recovery_plan import Recovery as Recovery
     from pyswarm.sdk.resolution import Resolved as Resolved
     from pyswarm.sdk.scaling import Autoscaler as Autoscaler
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
@@ -313,7 +313,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
     "pyswarm.sdk.raft_status": "Follower LogStatus",
     "pyswarm.sdk.rebalancing": "Rebalanced",
-    "pyswarm.sdk.rescue": "Recovery",
+    "pyswarm.sdk.recovery_plan": "Recovery",
     "pyswarm.sdk.resolution": "Resolved",
     "pyswarm.sdk.scaling": "Autoscaler",
     "pyswarm.sdk.services": "ServiceHandle Services",

@@ -66,7 +66,9 @@ def said(parameter: click.Parameter) -> Iterator[str]:
         values = ["name=text"]
     elif parameter.metavar == "DURATION" and parameter.callback:
         values = ["1s"]
-    elif isinstance(kind, click.Path):
+    elif parameter.metavar == "TIME" and "--at" in parameter.opts:
+        values = ["2027-01-05T09:30:00Z"]
+    elif isinstance(kind, click.Path | click.File) or parameter.metavar == "STATE_DIR|SOCKET|URL":
         values = ["/dev/null"]  # is there, and neither a file nor a directory
     if isinstance(parameter, click.Argument):
         yield from map(shlex.quote, values)

@@ -79,7 +79,12 @@ def _print_all(control: str, kind: str | None, *columns: Any, pretty: bool, stal
     else:
         print_rows(
             rows,
-            *("kind", "name", "generation", status, "labels", *columns),
+            "kind",
+            "name",
+            "generation",
+            status,
+            "labels",
+            *columns,
             extra_template_fields=lambda row: {
                 "spec": json.dumps(row["spec"], ensure_ascii=False),
                 "status": status(row),

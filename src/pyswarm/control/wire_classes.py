@@ -38,7 +38,7 @@ _VALUES_BY_MODULE = {
     "pyswarm.sdk.logs": "TaskLine",
     "pyswarm.sdk.raft_status": "Follower LogStatus",
     "pyswarm.sdk.rebalancing": "Rebalanced",
-    "pyswarm.sdk.rescue": "Recovery",
+    "pyswarm.sdk.recovery_plan": "Recovery",
     "pyswarm.sdk.resolution": "Resolved",
     "pyswarm.sdk.stacks": "StackOutcome",
     "pyswarm.sdk.status": "ManagerState Status",

@@ -266,9 +266,11 @@ def _without_strays(states: Mapping[str, PeerState]) -> dict[str, PeerState]:
 
 def has_data(view: Reader) -> bool:
     """Return whether the application has stored anything that would be lost with this swarm. Locks
-    do not count, because a lock of a second swarm excludes nobody."""
+    do not count, because a lock of a second swarm excludes nobody. Neither do held objects, which
+    end with their holders."""
     return (
-        any(view.count(kind) for kind in DATA_KINDS)
+        any(view.count(kind) for kind in DATA_KINDS if kind != "resource")
+        or any(view.get("lock", resource.owner) is None for resource in view.all("resource"))
         or any(network.created_at > view.swarm.created_at for network in view.all("network"))
         or not all(map(is_replica, view.nodes()))
     )

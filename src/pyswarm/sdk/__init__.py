@@ -130,7 +130,8 @@ if TYPE_CHECKING:
         Secrets as Secrets,
     )
     from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced, rebalance as rebalance
-    from pyswarm.sdk.rescue import Recovery as Recovery, recover as recover
+    from pyswarm.sdk.recovery_plan import Recovery as Recovery
+    from pyswarm.sdk.rescue import recover as recover
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
     from pyswarm.sdk.singletons import Singleton as Singleton
     from pyswarm.sdk.stacks import Stacks as Stacks
@@ -211,7 +212,8 @@ else:
             "pyswarm.sdk.options": "SwarmSettings",
             "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
             "pyswarm.sdk.rebalancing": "Rebalanced rebalance",
-            "pyswarm.sdk.rescue": "Recovery recover",
+            "pyswarm.sdk.recovery_plan": "Recovery",
+            "pyswarm.sdk.rescue": "recover",
             "pyswarm.sdk.services": "ServiceHandle Services",
             "pyswarm.sdk.singletons": "Singleton",
             "pyswarm.sdk.stacks": "Stacks",

@@ -274,7 +274,8 @@ class Lease(ApiObject):
 
     def _lost_error(self) -> LeaseLost:
         if self._is_revoked:
-            reason, hint = "an operator has released it", "acquire the lock again"
+            reason = "an operator has released it, or its swarm was replaced"
+            hint = "acquire the lock again"
         elif self._cluster._closed.is_set() or self._backend.has_stopped:
             reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
         else:

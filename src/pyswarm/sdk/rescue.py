@@ -6,40 +6,16 @@ import os
 from collections import deque
 from functools import partial
 
-import attrs
 import trio
 
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import wall_time
-from pyswarm.model.serializable import Serializable
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, NodeBackend, require_node
 from pyswarm.sdk.operations import ApiObject, reads, streams, writes
+from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.streams import Stream
 
 PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's pulses
-
-
-@exported_by("pyswarm")
-@attrs.frozen(kw_only=True)
-class Recovery(Serializable):
-    """What ``cluster.recover()`` has done, or would do."""
-
-    survivor: str
-    """The name of the replica whose copy of the state is kept."""
-    addr: str
-    """Its address."""
-    epoch: int
-    """The Raft epoch that ends with the recovery."""
-    version: int
-    """The index of the last entry in the survivor's log."""
-    current_at: float
-    """The time up to which its copy is known to be complete, in seconds since the Unix epoch.
-    Writes that the missing replicas acknowledged later may be lost."""
-    followers: tuple[str, ...]
-    """The other running replicas, which join the survivor as new nodes."""
-    missing: tuple[str, ...]
-    """The managers that did not answer."""
 
 
 class Rescue(ApiObject, target="rescue"):

@@ -139,6 +139,26 @@ async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, stat
 
 
 @pytest.mark.long
+async def test_a_held_object_does_not_keep_a_stray_swarm_from_yielding(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 2) as group:
+        await group.start(1, peers=[group.addrs[1]])
+        stray = group.running[1]
+        with pytest.raises(pyswarm.LeaseLost), trio.fail_after(WAIT_S):
+            async with stray.objects(Setting).hold("me", Setting("here"), ttl=4):
+                async with Cluster.form(
+                    tmp_path / "0",
+                    peers=[group.addrs[0]],
+                    listen_addr=group.addrs[0],
+                    secret=SECRET,
+                    executor=executor(),
+                ) as main:
+                    await main.objects(Setting).apply("colour", Setting("blue"))
+                await group.start(0, managers=1)
+                await trio.sleep_forever()
+        await until_colour(stray, "blue")
+
+
+@pytest.mark.long
 async def test_two_swarms_with_data_both_report_each_other(tmp_path: Path, caplog) -> None:
     async with replicas(tmp_path, 2) as group:
         await group.start(1, peers=[group.addrs[1]])

@@ -43,7 +43,7 @@ from pyswarm.sdk.backends.support import Feature, Unsupported
 if TYPE_CHECKING:
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
-    from pyswarm.sdk.rescue import Recovery
+    from pyswarm.sdk.recovery_plan import Recovery
     from pyswarm.sdk.status import Status
     from pyswarm.sdk.streams import Stream
     from pyswarm.store import Store

@@ -41,7 +41,7 @@ from pyswarm.sdk.backends.local.rescue import Rescuer
 from pyswarm.sdk.backends.local.status import status_of
 from pyswarm.sdk.backends.protocols import NodeBackend, with_timeout
 from pyswarm.sdk.core import ImageResolver
-from pyswarm.sdk.rescue import Recovery
+from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.status import Status
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory

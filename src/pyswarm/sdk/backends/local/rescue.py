@@ -25,7 +25,7 @@ from pyswarm.runtime.node_disk import Disk, RecoveredState
 from pyswarm.runtime.peers import PeerList
 from pyswarm.runtime.recovery import make_new_cluster
 from pyswarm.runtime.tls.forming import ask_peer
-from pyswarm.sdk.rescue import Recovery
+from pyswarm.sdk.recovery_plan import Recovery
 
 POLL_S = 0.2
 
