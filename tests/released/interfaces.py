@@ -109,7 +109,8 @@ def _parsed(line: str) -> dict[str, object]:
     # Commands that ask a swarm need its address, which ``pyswarm --on`` may give in their place.
     if any("--control" in one.opts for one in command.params) and "--control" not in words:
         words += ["--control", "SOCKET"]
-    return command.make_context(name, words).params
+    with command.make_context(name, words) as context:  # it closes the files that options open
+        return context.params
 
 
 # -- the Engine API
