@@ -114,7 +114,7 @@ from pyswarm.sdk.options import ServiceFilters
 from pyswarm.sdk.options import SwarmSettings
 from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.rebalancing import Rebalanced
-from pyswarm.sdk.rescue import Recovery
+from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.resolution import Resolved
 from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import StackOutcome

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from os import PathLike
-from typing import Any
 
 import attrs
 
@@ -60,7 +59,7 @@ class BackupPolicy:
     secret: str | Sequence[str] | None = attrs.field(default=None, repr=False, kw_only=True)
     """Protects the backup's key; a list accepts several, for a rotation. ``Cluster.form`` uses its
     own secret by default, and the other constructors require one."""
-    options: Mapping[str, Any] = attrs.field(factory=dict, repr=False, kw_only=True)
+    options: Mapping[str, object] = attrs.field(factory=dict, repr=False, kw_only=True)
     """Keywords for ``obstore.store.from_url``, such as ``endpoint``. By default, the endpoint and
     the credentials come from the provider's usual environment variables."""
 

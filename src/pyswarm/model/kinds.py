@@ -6,7 +6,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable
-from typing import Any, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 import attrs
 
@@ -20,7 +20,7 @@ _ATTRIBUTE = "__pyswarm_kind__"
 
 VERSION_MAX = 2**31 - 1  # high enough for a date such as 20270105, and still a small stored integer
 
-StoredSpec: TypeAlias = dict[str, Any]
+StoredSpec: TypeAlias = dict[str, object]
 """A spec as JSON data. Its shape is known only to the application."""
 Upgrade: TypeAlias = Callable[[StoredSpec, int], StoredSpec]
 Downgrade: TypeAlias = Callable[[StoredSpec], StoredSpec] | Callable[[StoredSpec, int], StoredSpec]

@@ -33,14 +33,24 @@ class SelfCheck:
         self._node = node
         self._executor = executor if isinstance(executor, ReportsOutages) else None
         self._since: dict[Fault, float] = {}  # when each current problem was first seen
+        self._logged_since: float | None = None
 
     def labels(self, now: float) -> dict[str, str]:
         """Return the engine labels that describe the node's faults; an empty mapping if it is
         healthy."""
         self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
+        self._log_wrong_clock(now)
         lasting = [fault for fault, since in self._since.items() if now - since >= REPORT_AFTER_S]
         outage = self._executor.outage if self._executor is not None else ""
         return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
+
+    def _log_wrong_clock(self, now: float) -> None:
+        """A clock that is far off makes certificates seem invalid, so the node may be unable to
+        report its fault to the leader."""
+        for (code, message), since in self._since.items():
+            if code == "clock" and now - since >= REPORT_AFTER_S and since != self._logged_since:
+                self._logged_since = since
+                self._node.observe("clock.wrong", "warning", {"reason": message})
 
     def _problems(self) -> Iterator[Fault]:
         node = self._node

@@ -22,7 +22,7 @@ from heapq import heappop, heappush, nsmallest
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from pyswarm.model.budgets import Budget
+from pyswarm.model.budgets import Budget, budget_of
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
 from pyswarm.scheduler.filters import FILTERS
@@ -293,7 +293,7 @@ class Preemption:
         for victim in victims:
             service_id = victim.tasks[0].service_id
             if service_id not in self._budgets:
-                self._budgets[service_id] = self._state.budget(service_id)
+                self._budgets[service_id] = _budget(self._state, service_id)
             budget, priority = self._budgets[service_id], self._state.policy(service_id).priority
             stopped += victim.tasks
             if budget is not None and any(task.takes_traffic for task in victim.tasks):
@@ -374,3 +374,10 @@ class Preemption:
 
 def _cost(victim: Victim) -> tuple[int, int, Size]:
     return victim.priority, len(victim.tasks), victim.size
+
+
+def _budget(state: GroupPlacement, service_id: str) -> Budget | None:
+    """Return the state of a service's budget, or None if it has no budget."""
+    if (budget := state.policy(service_id).budget) is None:
+        return None
+    return budget_of(*budget, state.tasks_of(service_id), lambda id: state.by_id[id].node)

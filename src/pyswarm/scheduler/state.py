@@ -15,7 +15,6 @@ from math import inf
 
 import attrs
 
-from pyswarm.model.budgets import Budget, budget_of
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.model.specs import GlobalJob
@@ -206,12 +205,6 @@ class ClusterState:
             stopping = [task for task in tasks if task.service_id == service_id]
             self._slots[service_id] = SlotIndex((*self.active_tasks_of(service_id), *stopping))
         return self._slots[service_id]
-
-    def budget(self, service_id: str) -> Budget | None:
-        """Return the state of a service's budget, or None if it has no budget."""
-        if (budget := self.policy(service_id).budget) is None:
-            return None
-        return budget_of(*budget, self.tasks_of(service_id), lambda id: self.by_id[id].node)
 
     def note_full_labels(self, group: TaskGroup, planned: Iterable[Task] = ()) -> None:
         """Bring ``group.full`` up to date. ``planned`` has further placeholders of the service.

@@ -274,7 +274,7 @@ class Lease(ApiObject):
 
     def _lost_error(self) -> LeaseLost:
         if self._is_revoked:
-            reason = "an operator has released it, or its swarm was replaced"
+            reason = "an operator has released it, or its replica has joined again"
             hint = "acquire the lock again"
         elif self._cluster._closed.is_set() or self._backend.has_stopped:
             reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
@@ -497,14 +497,25 @@ async def _keep_renewed(
             lease._ended.set()
             block.cancel()
 
+    async def end_with_node(replaced: trio.Event) -> None:
+        with watching:
+            await replaced.wait()
+            lease._mark_lost()
+            lease._ended.set()
+            block.cancel()
+
+    watching = trio.CancelScope()
     with plain_errors():
         async with trio.open_nursery() as nursery:
             block.deadline = lease._deadline
             nursery.start_soon(renew)
+            if (replaced := lease._backend.replaced) is not None:
+                nursery.start_soon(end_with_node, replaced)
             try:
                 yield renewing
             finally:
                 renewing.cancel()
+                watching.cancel()
                 block.deadline = inf
 
 

@@ -18,6 +18,7 @@ from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
+    LeaseLost,
     Locked,
     SwarmError,
     Unavailable,
@@ -268,9 +269,19 @@ class ObjectUpdates:
         while (updates := await stream.take(1000)) is not None:
             self._batch += updates
             if updates[-1][0] == "at":
+                self._check_same_swarm(updates[-1][1])
                 batch, self._batch, self._bookmark = self._batch, [], updates[-1][1]
                 return batch
         return None
+
+    def _check_same_swarm(self, bookmark: core.Bookmark) -> None:
+        """Keep a lock's holder, such as a controller, from acting on the objects of another swarm,
+        to which its replica has yielded."""
+        scope, before = self._backend.scope, self._bookmark
+        if scope is None or not scope.fences or before is None:
+            return
+        if before[0].partition("/")[0] != bookmark[0].partition("/")[0]:
+            raise LeaseLost(f"lock {scope.fences[-1].name} was lost: its swarm was replaced")
 
     def _is_transient(self, error: SwarmError) -> bool:
         """Return whether ``error`` may be temporary, so that the watch should retry. A restarting

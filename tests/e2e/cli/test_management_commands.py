@@ -274,7 +274,7 @@ async def test_commands_report_why_a_service_serves_nobody() -> None:
         cause = "no node meets its constraints: node.labels.edge==yes"
         line = "service create --name edge --mode global --constraint node.labels.edge==yes sleeps"
         assert f"edge: 0/0 {cause}" in (await run(line)).stderr
-        assert f"  edge: {cause}\n" in (await run("status --check", 1)).stdout
+        assert f"  edge: {cause}; " in (await run("status --check", 1)).stdout
         assert cause in (await run("explain edge")).stdout
         await run("service create -d --name slow --ready tcp:1 sleeps")
 

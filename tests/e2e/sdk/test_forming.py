@@ -333,7 +333,7 @@ async def test_the_proof_is_bound_to_the_tls_session(tmp_path: Path) -> None:
         ({"managers": 0}, "positive integer"),
         ({"managers": 3}, "only 2 peers"),
         ({"elastic": "yes"}, "elastic must be True, False or None"),
-        ({"bootstrap_expect": 0}, "bootstrap_expect must be a positive integer"),
+        ({"bootstrap_expect": -1}, "bootstrap_expect must be a positive integer"),
         ({"bootstrap_expect": 3}, "bootstrap_expect is 3, but there are only 2 peers"),
         ({"listen_addr": "127.0.0.1:0"}, "fixed port"),
         ({"listen_addr": None, "network": MemoryNetwork()}, "must be a TlsNetwork"),

@@ -139,12 +139,14 @@ async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, stat
 
 
 @pytest.mark.long
-async def test_a_held_object_does_not_keep_a_stray_swarm_from_yielding(tmp_path: Path) -> None:
+async def test_a_stray_swarm_yields_despite_a_held_object_and_ends_its_lease(
+    tmp_path: Path,
+) -> None:
     async with replicas(tmp_path, 2) as group:
         await group.start(1, peers=[group.addrs[1]])
         stray = group.running[1]
         with pytest.raises(pyswarm.LeaseLost), trio.fail_after(WAIT_S):
-            async with stray.objects(Setting).hold("me", Setting("here"), ttl=4):
+            async with stray.objects(Setting).hold("me", Setting("here"), ttl=20 * WAIT_S):
                 async with Cluster.form(
                     tmp_path / "0",
                     peers=[group.addrs[0]],

@@ -88,6 +88,9 @@ class Backend(Protocol):
     """Whether streams end when the backend stops. Otherwise they raise ``Unavailable``, because the
     swarm goes on and the reader would miss its changes."""
     loop: TrioLoop
+    replaced: trio.Event | None = None
+    """For a replica in this process, which joins again if its disk is refused: set once another
+    node has taken the place of the present one."""
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""
 

@@ -73,9 +73,6 @@ class Member(NodeBackend):
         self.usage_broker: UsageBroker = UsageBroker(node, nursery)
         self.images: ImageResolver | None = None
         self._disk = disk
-        self.replaced: trio.Event | None = None
-        """For a replica, which joins again if its disk is refused: set once this node's successor
-        has taken its place."""
         self.rescuer: Rescuer | None = None
         """Set for a replica, since only replicas can find each other without a leader."""
 
