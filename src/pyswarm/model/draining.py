@@ -23,6 +23,8 @@ DRAIN_ORDER = "pyswarm.drain.order"
 DRAIN_PACE = "pyswarm.drain.pace"
 GRACEFUL = "graceful"  # services without a budget are paced by their update parallelism
 FORCED = "forced"  # budgets are ignored
+MAINTENANCE = "pyswarm.drain.maintenance."
+"""The prefix of one label for each open ``maintenance()`` block, with the former availability."""
 
 MOVES_FORMAT = 2
 """The format that introduced ``Task.takes_over``: an older manager would keep both tasks."""
@@ -46,13 +48,19 @@ def check_drain_order(spec: NodeSpec, before: NodeSpec, format: int) -> None:
 
 
 def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec:
-    """Check the node's label :data:`DRAIN_PACE`, and remove it when the drain ends, so that it does
-    not apply to the next drain. Raises ``InvalidArgument`` and ``FailedPrecondition``."""
+    """Check the node's label :data:`DRAIN_PACE`, and remove the labels of a drain when it ends, so
+    that they do not apply to the next one. Raises ``InvalidArgument`` and
+    ``FailedPrecondition``."""
     pace = spec.labels.get(DRAIN_PACE)
     if pace is None:
         return spec
     if before.availability is Availability.DRAIN and spec.availability is not Availability.DRAIN:
-        return attrs.evolve(spec, labels={k: v for k, v in spec.labels.items() if k != DRAIN_PACE})
+        return attrs.evolve(
+            spec,
+            labels={
+                k: v for k, v in spec.labels.items() if not k.startswith((DRAIN_PACE, MAINTENANCE))
+            },
+        )
     if pace not in (GRACEFUL, FORCED):
         raise InvalidArgument(f"{DRAIN_PACE}: expected {GRACEFUL} or {FORCED}, not {pace!r}")
     if pace == GRACEFUL != before.labels.get(DRAIN_PACE) and format < BUDGETS_FORMAT:

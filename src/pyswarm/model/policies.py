@@ -160,6 +160,10 @@ def limit_labels(limits: Mapping[str, int]) -> dict[str, str]:
 
 def _limit(label: str, text: str) -> tuple[str, int]:
     key, limit = label.removeprefix(MAX_REPLICAS_PER), _number(label, text)
+    if key in ("node.hostname", "node.id"):
+        raise InvalidArgument(
+            f"max_replicas_per: {key} is not a node label", hint="use max_replicas_per_node"
+        )
     if not key or key != key.strip() or key.startswith(("node.labels.", "engine.labels.")):
         raise InvalidArgument(
             f"max_replicas_per: expected the name of a node label, not {shown(key)}",

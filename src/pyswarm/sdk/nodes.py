@@ -6,6 +6,7 @@ import builtins
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Unpack
+from uuid import uuid4
 
 import attrs
 import trio
@@ -29,7 +30,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL, MAINTENANCE
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
@@ -150,17 +151,29 @@ class NodeHandle(Handle[Node], target="node"):
     @asynccontextmanager
     async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
         await self.refresh()
-        before = self.spec
+        before, own = self.spec, MAINTENANCE + uuid4().hex
+        former = next(iter(self._maintenances()), None)
         try:
+            # A cancelled request could still take effect after the cleanup.
+            with trio.CancelScope(shield=True):
+                await self.label(**{own: former or str(before.availability)})
+                await self.drain(graceful=True)
             await self.drain(graceful=True, wait=True, timeout=timeout)
             yield self
         finally:
             with trio.CancelScope(shield=True), suppress(NotFound):
-                await self.refresh()
+                await self.label(**{own: None})
                 # Otherwise the drain never began, or somebody else has changed the node since.
-                if self.labels.get(DRAIN_PACE) and self.availability is Availability.DRAIN:
-                    await self.update(availability=before.availability)
-                    await self.label(**{k: before.labels.get(k) for k in (DRAIN_ORDER, DRAIN_PACE)})
+                is_ours = DRAIN_PACE in self.labels and self.availability is Availability.DRAIN
+                if is_ours and not self._maintenances():
+                    await self.update(availability=former or before.availability)
+                    if former is None:
+                        keys = (DRAIN_ORDER, DRAIN_PACE)
+                        await self.label(**{key: before.labels.get(key) for key in keys})
+
+    def _maintenances(self) -> list[str]:
+        """Return the availability to restore for each maintenance of the node that is going on."""
+        return [text for key, text in self.labels.items() if key.startswith(MAINTENANCE)]
 
     @writes
     async def pause(self) -> None:

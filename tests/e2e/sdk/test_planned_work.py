@@ -244,3 +244,31 @@ async def test_a_slow_task_of_a_stopping_node_delays_only_its_own_replacement(ro
             assert started[2:] == ["quick"]
         await swarm.advance(1)
         assert started[2:] == ["quick", "slow"]
+
+
+async def test_the_last_of_overlapping_maintenances_restores_the_node():
+    async with running("a1") as world:
+        node = world.nodes["a1"]
+        before = node.spec
+
+        async def maintain(after):
+            await trio.sleep(after)
+            async with node.maintenance():
+                await trio.sleep(5)
+                assert (await world.cluster.nodes.get("a1")).availability is Availability.DRAIN
+
+        async with trio.open_nursery() as nursery:
+            for after in (0, 2):
+                nursery.start_soon(maintain, after)
+        assert node.spec == before
+
+
+async def test_a_maintenance_that_is_cancelled_at_once_restores_the_node():
+    async with running("a1") as world:
+        before = world.nodes["a1"].spec
+        for milliseconds in range(8):
+            with trio.move_on_after(milliseconds / 1000):
+                async with world.nodes["a1"].maintenance():
+                    await trio.sleep_forever()
+            await trio.sleep(0.1)
+            assert (await world.cluster.nodes.get("a1")).spec == before

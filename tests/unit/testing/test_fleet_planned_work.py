@@ -124,3 +124,10 @@ def test_what_following_the_strategy_proves_holds_in_every_order(seed):
             assert not missing_tasks(step.preview().store), lost
             with suppress(timing.TooManyOrders):
                 assert not any(missing_tasks(o.store) for o in step.other_outcomes(8_000)), lost
+
+
+def test_a_drain_that_would_stop_a_whole_gang_fails_the_assertion():
+    gang = p.service("model", replicas=3, reserve_cpu=4, gang=True)
+    p.fleet(zones(4, "a"), [gang]).assert_drains()
+    with pytest.raises(AssertionError, match="model: its whole gang would stop"):
+        p.fleet(zones(3, "a"), [gang]).assert_drains()

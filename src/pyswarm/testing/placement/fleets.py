@@ -33,6 +33,7 @@ from pyswarm.model import (
     Task,
     replace,
 )
+from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, GRACEFUL
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
@@ -469,6 +470,7 @@ class Fleet:
         __tracebackhide__ = True
         start = rolling = self.settled()
         nodes = {node.id: node for node in self.nodes}
+        missing = start.missing
         domains = failure_domains(start._preview.store, any_of)
         bounds = None if self._ignores_timing else start._step.bounds()
         names = {key: nodes[key].hostname if any_of == "node" else key for key in domains}
@@ -476,21 +478,32 @@ class Fleet:
             if bounds is not None and bounds.drains(ids):
                 continue
             after = start._change(ids, {}, _drained_gracefully)
-            after._assert_emptied(ids, names[key])
+            after._assert_emptied(ids, names[key], missing)
             if not self._ignores_timing:
                 after._step.check_other_orders(
                     lambda _: True,  # there are bounds only if the nodes are emptied
-                    lambda outcome: after._at(outcome)._assert_emptied(ids, names[key]),  # noqa: B023
+                    lambda outcome: after._at(outcome)._assert_emptied(ids, names[key], missing),  # noqa: B023
                 )
         for position, (key, ids) in enumerate(domains.items()):
             rolling = rolling._change(ids, {}, _drained_gracefully)
-            rolling._assert_emptied(ids, names[key] + ", after those before it," * bool(position))
+            rolling._assert_emptied(
+                ids, names[key] + ", after those before it," * bool(position), missing
+            )
             rolling = rolling._change(ids, {}, lambda node: nodes[node.id]).settled()
 
-    def _assert_emptied(self, node_ids: Sequence[str], name: str) -> None:
+    def _assert_emptied(
+        self, node_ids: Sequence[str], name: str, missing_before: Mapping[str, int]
+    ) -> None:
         __tracebackhide__ = True
         store = self._preview.store
-        if reasons := unfinished_drains(store, filter(None, map(store.node, node_ids))):
+        reasons = unfinished_drains(store, filter(None, map(store.node, node_ids)))
+        for service, missing in self.missing.items():  # a drain cannot pace the stop of a gang
+            spec = store.need("service", service).spec
+            if (size := policy_of(spec).gang_size) and missing > missing_before.get(service, 0):
+                limit = max_unavailable(spec, size)
+                if missing > (limit or (spec.update.parallelism if spec.update else 1) or size):
+                    reasons.setdefault(service, "its whole gang would stop")
+        if reasons:
             problems = "; ".join(f"{service}: {reason}" for service, reason in reasons.items())
             details = (f"{s}: {why}" for s in reasons if (why := self.plan.explain(s)))
             head = f"{name} cannot be emptied: {problems}"
