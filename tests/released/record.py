@@ -30,7 +30,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
 # ruff: noqa: E402 - they are beside this script, which may run alone
-from documented import BLOCK, OWN_TESTS
+from documented import BLOCK, CONTINUED, OWN_TESTS
 from released import interfaces, surface
 
 Offered = dict[str, dict[str, Any]]
@@ -65,7 +65,9 @@ def examples_of(path: Path) -> list[str]:
     """Return the code blocks of a page; of a program, or a page with its own test, every line."""
     text = path.read_text(encoding="utf-8")
     if path.suffix == ".md" and path.name not in OWN_TESTS:
-        return [one[0] for one in BLOCK.finditer(text)]
+        # The headings around a continued section show which blocks form one program.
+        headings = r"|^## .*?$" if CONTINUED.search(text) else ""
+        return [one[0] for one in re.finditer(BLOCK.pattern + headings, text, BLOCK.flags)]
     return text.splitlines()
 
 
