@@ -35,3 +35,8 @@ def test_combined_histories_use_every_part_and_survive_every_disaster() -> None:
         requests.update({name: part.asked for name, part in simulation.workload.parts.items()})
     assert [kind for kind in DISASTERS if not faults[kind]] == []
     assert [name for name, count in requests.items() if not count] == ["platform"]
+
+
+@pytest.mark.long
+def test_a_task_gives_up_its_room_on_a_replica_that_is_removed() -> None:
+    play(28)

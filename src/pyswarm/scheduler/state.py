@@ -315,6 +315,11 @@ class ClusterState:
         self.nodes[info.index] = None
         self.layout += 1
         self._regroup_sticky()
+        kept = self.reservations.kept
+        if keepers := [id for id, room in kept.items() if room.node_id == node_id]:
+            for group in self.groups.values():  # these tasks must give up their room
+                if any(id in group.tasks for id in keepers):
+                    self.due[group.key] = group
 
     def _regroup_sticky(self) -> None:
         """Regroup the sticky services after a node was added or removed, because a sticky slot
