@@ -147,4 +147,4 @@ def listens_to_a_removed_member(patch: Patch) -> None:
 @planted("raft", seed=329)
 def goes_on_with_an_older_disk(patch: Patch) -> None:
     """A member whose disk was put back to an older copy is not told what it has forgotten."""
-    patch.setattr(starts, "mark_disk_outdated", lambda *_: None)
+    patch.setattr(starts, "refuse_disk", lambda *_: None)

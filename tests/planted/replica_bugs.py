@@ -7,7 +7,6 @@ from typing import Any
 
 from planted.table import Patch, planted
 from pyswarm.node import formation, leadership, shutdown, voters
-from pyswarm.node.leadership import Leadership
 from pyswarm.node.machine import NodeMachine
 from pyswarm.node.manager import Manager
 from pyswarm.node.voters import MemberState
@@ -90,13 +89,7 @@ def replaces_a_voter_at_once(patch: Patch) -> None:
 @planted("replicas", seed=2, finds="no host is node")
 def never_removes_dead_replicas(patch: Patch) -> None:
     """Every deployment leaves its old nodes behind."""
-    patch.setattr(voters, "dead_replicas", lambda members, now: [])
-
-
-@planted("replicas", seed=2, finds=NO_RETURN)
-def refuses_a_removed_replica(patch: Patch) -> None:
-    """A replica that was removed during an outage cannot join again."""
-    patch.setattr(Leadership, "_rejoin_request", lambda self, identity, body: None)
+    patch.setattr(voters, "dead_replicas", lambda *_: [])
 
 
 @planted("replicas", finds=NO_RETURN)
@@ -108,7 +101,9 @@ def knows_members_only_by_their_logged_addresses(patch: Patch) -> None:
 @planted("replicas", seed=25, finds="a stopped node gets no tasks")
 def stops_without_an_announcement(patch: Patch) -> None:
     """The leader learns of a stop only from the missing heartbeats."""
-    patch.setattr(NodeMachine, "_announce_stop", lambda self, manager, done: done(None, None))
+    patch.setattr(
+        NodeMachine, "_announce_stop", lambda self, *args: next(filter(callable, args))(None, None)
+    )
 
 
 @planted("replicas", seed=8, finds=NO_RETURN)

@@ -99,12 +99,12 @@ def replaces_one_task_too_many(patch: Patch) -> None:
     """The window of an update is one slot too wide."""
     next_slot = Rollout.next_slot
 
-    def careless(self: Rollout, now: float) -> Any:
+    def careless(self: Rollout, *args: Any) -> Any:
         settings = self.settings
         if settings.parallelism:
             self.settings = attrs.evolve(settings, parallelism=settings.parallelism + 1)
         try:
-            return next_slot(self, now)
+            return next_slot(self, *args)
         finally:
             self.settings = settings
 
@@ -114,8 +114,12 @@ def replaces_one_task_too_many(patch: Patch) -> None:
 @planted("mixed", finds="time")
 def sets_the_clock_back(patch: Patch) -> None:
     """A new leader believes its own wall clock, though the last entry has a later time."""
-    init = ClusterClock.__init__
-    patch.setattr(ClusterClock, "__init__", lambda self, _, *clocks: init(self, 0.0, *clocks))
+
+    def careless(self: ClusterClock, *_: Any) -> None:
+        self._offset, self.is_set = self._wall_ahead, True
+
+    patch.setattr(ClusterClock, "lead", careless)
+    patch.setattr(ClusterClock, "follow", lambda *_: None)
 
 
 @planted("members", finds="only managers ask")

@@ -130,6 +130,13 @@ async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path
         await write(group, "recent")
         await group.crash(0, 1, 2)
         group.launch(4)  # it lacks the note, and waits for a leader
+        with trio.fail_after(100):
+            while True:  # a replica accepts clients only once its node runs
+                try:
+                    async with Cluster.connect(f"pyswarm://{group.addrs[4]}", secret=SECRET):
+                        break
+                except pyswarm.PeerUnreachable:
+                    await trio.sleep(0.1)
         async with Cluster.connect(f"pyswarm://{group.addrs[4]}", secret=SECRET) as client:
             recovery = await client.recover()
             assert (recovery.survivor, recovery.followers) == ("r3", ("r4",))
