@@ -17,6 +17,7 @@ from pyswarm.store import Store
 
 READ_BATCH = 32  # the objects that are downloaded at once
 HEAD_LISTING = 16  # more than one name, in case other files were put into the folder
+PAGE_NAMES = 1000  # the most that S3 lists in one request
 
 
 @attrs.define
@@ -72,6 +73,37 @@ class Reader:
         names = yield List(layout.LOG, HEAD_LISTING)
         return max(filter(None, map(layout.sequence_of, names)), default=0)
 
+    def sequences(self, down_to: int) -> Procedure[set[int]]:
+        """List the records from the head to at least ``down_to``."""
+        found: set[int] = set()
+        after = ""
+        while True:
+            names = yield List(layout.LOG, PAGE_NAMES, after)
+            found.update(filter(None, map(layout.sequence_of, names)))
+            if len(names) < PAGE_NAMES or min(found, default=down_to + 1) <= down_to:
+                return found
+            after = names[-1]
+
+    def first_missing(self, head: Record, listed: set[int], down_to: int) -> Procedure[str]:
+        """Return the name of a missing object of the head's state, or "". ``listed`` is the result
+        of :meth:`sequences` for ``down_to``; older records are not checked."""
+        assert head.snapshot is not None
+        parts = yield List(layout.SNAPSHOTS, PAGE_NAMES, head.snapshot.name)
+        unlisted = [name for name in head.snapshot.names if name not in parts]
+        first = max(head.snapshot.sequence, min(listed | {down_to}))
+        unlisted += [
+            layout.record_name(sequence)
+            for sequence in range(first, head.sequence)
+            if sequence not in listed
+        ]
+        for name in unlisted:  # a listing may lag behind
+            if (yield Get([name])) == [None]:
+                return name
+        return ""
+
+    def has_snapshots(self) -> Procedure[bool]:
+        return any(map(layout.sequence_of, (yield List(layout.SNAPSHOTS, HEAD_LISTING))))
+
     def head(self) -> Procedure[Record | None]:
         """Return the newest record, or None if there is none."""
         if not (sequence := (yield from self.newest_sequence())):
@@ -96,7 +128,7 @@ class Reader:
 
     def check_empty(self) -> Procedure[None]:
         """Raise ``DamagedBackup`` if a location without records has snapshots."""
-        if any(map(layout.sequence_of, (yield List(layout.SNAPSHOTS, HEAD_LISTING)))):
+        if (yield from self.has_snapshots()):
             raise damaged(f"{layout.LOG}/", "is missing")
 
     def read(self, sequence: int) -> Procedure[OpenedRecord]:

@@ -46,8 +46,8 @@ SEGMENTS_MIN, REQUEST_COST_BYTES = 600, 32 * 1024
 longer than downloading the snapshot."""
 
 LIST_EVERY_S = 60.0
-"""How often a writer lists the head even without a conflict. After a long pause, the name of its
-next record may be free again because the record there has expired."""
+"""How often a writer lists the location, with two requests. Someone may have deleted objects. And
+after a long pause, the name of its next record may be free again because it has expired."""
 
 PRUNE_EVERY_S = 3600.0
 DELETE_BATCH = 1000  # the most that S3 deletes in one request
@@ -102,8 +102,14 @@ class Writer:
     """The backup work of one manager, during one leadership or after its stop."""
 
     def __init__(
-        self, manager: Manager, policy: BackupPolicy, codec: Codec, now: Callable[[], float]
+        self,
+        manager: Manager,
+        policy: BackupPolicy,
+        codec: Codec,
+        now: Callable[[], float],
+        on_missing: Callable[[str], None] = lambda name: None,
     ) -> None:
+        self._on_missing = on_missing
         self._manager, self._policy, self._codec, self._now = manager, policy, codec, now
         swarm = manager.store.swarm
         self._key = layout.backup_key(swarm)
@@ -112,7 +118,11 @@ class Writer:
         self._silence = Silence()
         self.head: Record | None = None
         """The last head that this writer may continue; its sequence is 0 at an empty location."""
+        self._is_head_known = False
         self._listed_at = self._written_at = -inf
+        self._listed_sequence = 0  # the head at the last listing
+        self._broken: StoredSnapshot | None = None  # it, or a record after it, is missing
+        self._is_history_lost = False  # no state before that snapshot is left either
         self._age_offset = 0.0  # the backup's age minus the monotonic clock
         self._buffer: deque[Entry] = deque()
         self._buffer_bytes = 0
@@ -198,7 +208,8 @@ class Writer:
         if record is None or record.owner != self._owner or record.snapshot is None:
             return False
         has_next = record.index >= self._collected or self._entry(record.index + 1) is not None
-        return has_next and record.snapshot.lock == self._state_key().lock
+        is_intact = record.snapshot != self._broken
+        return has_next and is_intact and record.snapshot.lock == self._state_key().lock
 
     # -- records
 
@@ -208,8 +219,10 @@ class Writer:
 
     def _append_when_due(self) -> Procedure[None]:
         began = self._now()
-        if began >= self._listed_at + LIST_EVERY_S:
+        if not self._is_head_known:
             yield from self._read_head()
+        if began >= self._listed_at + LIST_EVERY_S and not (yield from self._check_objects()):
+            return
         self.collect()
         if self.is_current:
             self._complete_at = began
@@ -225,18 +238,41 @@ class Writer:
 
     def _read_head(self) -> Procedure[None]:
         asked_at, known = self._now(), self.head
-        is_known = known is not None and self._listed_at > -inf
-        if not is_known or (yield from self._reader.newest_sequence()) != self._head.sequence:
-            head = (yield from self._reader.head()) or Record()
-            self.head = None
-            yield from self._check_owner(head, asked_at)
-            # Only wall clocks can tell how long no writer ran, so little of that time counts.
-            idle_s = self._manager.clock.at(self._now()) - head.time if head.time else 0.0
-            age = head.age + min(max(idle_s, 0.0), self._policy.keep / 10)
-            self.head, self._age_offset = head, age - self._now()
-            if known is not None and head.sequence < known.sequence:  # the location was emptied
-                self._upload, self._oldest = None, 1
-        self._listed_at = asked_at
+        head = (yield from self._reader.head()) or Record()
+        self.head, self._is_head_known = None, False
+        yield from self._check_owner(head, asked_at)
+        # Only wall clocks can tell how long no writer ran, so little of that time counts.
+        idle_s = self._manager.clock.at(self._now()) - head.time if head.time else 0.0
+        age = head.age + min(max(idle_s, 0.0), self._policy.keep / 10)
+        self.head, self._age_offset, self._is_head_known = head, age - self._now(), True
+        if known is not None and head.sequence < known.sequence:  # the location was emptied
+            self._upload, self._oldest, self._listed_sequence = None, 1, 0
+            self._on_missing(layout.record_name(known.sequence))
+
+    def _check_objects(self) -> Procedure[bool]:
+        """Make a snapshot due if the head's state lacks an object. Return False if the head has
+        changed instead."""
+        asked_at, head = self._now(), self._head
+        snapshot = head.snapshot if head.owner == self._owner else None
+        down_to = max(self._listed_sequence, snapshot.sequence) if snapshot else head.sequence
+        listed = yield from self._reader.sequences(down_to)
+        if max(listed, default=0) != head.sequence:
+            self._is_head_known = False
+            yield from self._read_head()
+            if self._head != head:  # otherwise the listing lags behind
+                return False
+        if (
+            snapshot is not None
+            and snapshot != self._broken
+            and (name := (yield from self._reader.first_missing(head, listed, down_to)))
+        ):
+            older = yield from self._reader.sequences(snapshot.sequence)
+            has_records = min(older, default=inf) <= snapshot.sequence
+            has_history = has_records and (yield from self._reader.has_snapshots())
+            self._broken, self._is_history_lost, self._upload = snapshot, not has_history, None
+            self._on_missing(name)
+        self._listed_at, self._listed_sequence = asked_at, head.sequence
+        return True
 
     def _check_owner(self, head: Record, asked_at: float) -> Procedure[None]:
         """Raise an error unless this manager may write the record after ``head``."""
@@ -284,6 +320,8 @@ class Writer:
             age=max(record.age, now + self._age_offset),
             oldest=max(record.oldest, self._oldest),
         )
+        if self._is_history_lost and self._head.snapshot == self._broken != record.snapshot:
+            record = attrs.evolve(record, oldest=record.sequence)
         sealed = b""
         if entries:
             sealed = self._codec.seal_entries(record.sequence, entries, self._state_key())
@@ -296,11 +334,11 @@ class Writer:
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
             has_data=has_data(manager.store) or (record.has_data and not is_complete),
         )
-        listed_at, self._listed_at = self._listed_at, -inf  # the head is unknown unless this works
+        self._is_head_known = False  # unless this works
         name = layout.record_name(record.sequence)
         if not (yield Create(name, self._codec.encode(record, self._key, sealed))):
             return False
-        self.head, self._listed_at, self._written_at = record, listed_at, now
+        self.head, self._is_head_known, self._written_at = record, True, now
         if upload is self._upload:
             self._upload = None
         if is_complete:
@@ -312,6 +350,8 @@ class Writer:
         """Return the head with the uploaded snapshot in place of its own, if that loses nothing."""
         head, snapshot = self._head, upload.snapshot
         if head.snapshot is not None and head.snapshot.sequence > snapshot.sequence:
+            return head
+        if snapshot.sequence > head.sequence + 1:  # the location was emptied during the upload
             return head
         if head.owner != self._owner or head.snapshot is None or snapshot.index >= head.index:
             former = head.successor(self._owner).former_owners
@@ -409,10 +449,12 @@ class Writer:
         others = (node for node in self._manager.store.nodes() if node.id != own_id)
         is_last = all(has_stopped(node) for node in others if node.manager is not None)
         self.collect()
+        self._listed_sequence = 0
         while True:
-            self._listed_at = -inf
             try:
                 yield from self._read_head()
+                if not (yield from self._check_objects()):
+                    continue
             except _Deposed:
                 return
             is_closed = is_last or self._head.is_closed

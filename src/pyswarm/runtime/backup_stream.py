@@ -63,7 +63,12 @@ class BackupStream:
 
     def _new_writer(self, manager: Manager) -> Writer:
         codec = Codec(self.location.secrets, system_entropy)
-        return Writer(manager, self.location.policy, codec, self._node.clock.monotonic)
+        now = self._node.clock.monotonic
+        return Writer(manager, self.location.policy, codec, now, self._report_missing)
+
+    def _report_missing(self, name: str) -> None:
+        reason = f"{name} is missing at {self.location.policy.location}; uploading the state again"
+        self._node.observe("backup.repairing", "warning", {"reason": reason})
 
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:

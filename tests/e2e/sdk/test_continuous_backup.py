@@ -204,6 +204,44 @@ async def test_damage_is_an_error_and_never_an_older_or_empty_state(tmp_path, fa
     assert "log/ is missing" in (await refusal(node(tmp_path, "second"))).message
 
 
+@pytest.mark.parametrize("folder", ["", "log", "snapshots"])
+@pytest.mark.parametrize("end", ["stop", "crash"])
+async def test_the_leader_replaces_a_deleted_backup(tmp_path, monkeypatch, caplog, folder, end):
+    async with node(tmp_path, "first") as cluster:
+        await cluster.configs.create("before", b"x")
+        await backed_up(cluster)
+        (tmp_path / "backup" / folder).rename(tmp_path / "deleted")
+        await cluster.configs.create("after", b"x")
+        await backed_up(cluster)
+        if end == "crash":
+            monkeypatch.setattr(writer, "LIST_EVERY_S", 0.05)
+            await until(lambda: "uploading the state again" in caplog.text)
+            await backed_up(cluster)
+            await cluster.crash()
+    await summarize(policy(tmp_path), None, None, verify=True)
+    pyswarm.restore(policy(tmp_path), tmp_path / "second")
+    async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
+        assert await names(cluster) == ["after", "before"]
+
+
+async def test_replacing_one_deleted_record_keeps_the_earlier_states(tmp_path):
+    async with node(tmp_path, "first") as cluster:
+        await cluster.configs.create("early", b"x")
+        await backed_up(cluster)
+        at = datetime.fromtimestamp(cluster.now(), UTC)
+        await cluster.configs.create("middle", b"x")
+        await backed_up(cluster)
+        newest = min((tmp_path / "backup" / "log").iterdir())
+        await cluster.configs.create("late", b"x")
+        await backed_up(cluster)
+        newest.unlink()
+    async with node(tmp_path, "second") as cluster:
+        assert await names(cluster) == ["early", "late", "middle"]
+    pyswarm.restore(policy(tmp_path), tmp_path / "then", at=at)
+    async with Cluster.open(tmp_path / "then", executor=executor()) as cluster:
+        assert await names(cluster) == ["early"]
+
+
 async def test_the_key_survives_a_rotation_and_any_time_can_be_restored(tmp_path):
     async with node(tmp_path, "first") as cluster:
         await cluster.configs.create("early", b"x")
