@@ -19,7 +19,14 @@ import attrs
 
 from pyswarm.backoff import backoff
 from pyswarm.backups import layout
-from pyswarm.backups.founding import HEARTBEAT_S, SILENCE_S, Restored, Silence, create_exclusively
+from pyswarm.backups.founding import (
+    HEARTBEAT_S,
+    SILENCE_S,
+    TOKEN_MARGIN_S,
+    Restored,
+    Silence,
+    create_exclusively,
+)
 from pyswarm.backups.layout import Codec, Record, StateKey, StoredSnapshot
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
@@ -27,6 +34,7 @@ from pyswarm.backups.requests import ConfirmLeadership, Create, Delete, Get, Lis
 from pyswarm.env import Entropy
 from pyswarm.errors import AlreadyExists, FailedPrecondition, SwarmError, Unavailable
 from pyswarm.model.replicas import has_stopped
+from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import has_data
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import Manager
@@ -155,6 +163,16 @@ class Writer:
     def has_stored_state(self) -> bool:
         """Whether this writer has stored a record from which its swarm can be restored."""
         return self._written_at > -inf and self._head.snapshot is not None
+
+    @property
+    def owed_token_time(self) -> float | None:
+        """The time to which the swarm must advance its fencing tokens after it has taken over the
+        location, or None if they are high enough."""
+        head, swarm = self.head, self._manager.store.swarm
+        if head is None or head.owner != self._owner or swarm.format < CHECKS_FORMAT:
+            return None
+        token_time = self._manager.clock.at(self._now()) + swarm.clock_rewound
+        return head.token_time if token_time < head.token_time - TOKEN_MARGIN_S / 2 else None
 
     @property
     def lag_s(self) -> float:
@@ -313,10 +331,12 @@ class Writer:
             self._upload = None
             return False
         entries = self._entries_after(record.index) if self._continues(record) else []
+        is_takeover = self._head.owner not in ("", self._owner)
+        token_floor = record.token_time + (TOKEN_MARGIN_S if is_takeover else 0.0)
         record = record.successor(
             self._owner,
             addrs=tuple(peer.addr for peer in manager_addresses(manager.replica.configuration)),
-            token_time=max(record.token_time, time + manager.store.swarm.clock_rewound),
+            token_time=max(token_floor, time + manager.store.swarm.clock_rewound),
             age=max(record.age, now + self._age_offset),
             oldest=max(record.oldest, self._oldest),
         )

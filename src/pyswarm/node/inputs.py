@@ -135,6 +135,14 @@ class Supersede:
 
 
 @frozen
+class AdvanceTokens:
+    """An earlier owner of the backup may have granted fencing tokens up to ``token_time``. The
+    leader makes all further tokens greater."""
+
+    token_time: float
+
+
+@frozen
 class Stop:
     """Stop cleanly. The node stays a member, and its tasks end within their grace periods, unless
     ``keep_tasks`` keeps them running."""
@@ -155,6 +163,7 @@ NodeInput = (
     | PeersFound
     | RefuseDisk
     | Supersede
+    | AdvanceTokens
     | Stop
 )
 

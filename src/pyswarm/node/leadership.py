@@ -339,6 +339,10 @@ class Leadership:
         if self._store.swarm.format >= SUPERSEDED_FORMAT:  # otherwise each leader finds out anew
             self._queue.append(Work(partial(_supersede, self._replica.epoch), _ignore_outcome))
 
+    def advance_tokens(self, token_time: float) -> None:
+        """Make further fencing tokens greater than those that were made from ``token_time``."""
+        self._queue.append(Work(partial(_advance_tokens, token_time), _ignore_outcome))
+
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
         committed."""
@@ -749,6 +753,11 @@ def is_superseded(store: Store, replica: Replica) -> bool:
 
 def _supersede(epoch: int, tx: Transaction) -> None:
     tx.update(replace(tx.swarm, superseded_epoch=epoch), Reason("superseded"))
+
+
+def _advance_tokens(token_time: float, tx: Transaction) -> None:
+    if (rewound := token_time - tx.now) > tx.swarm.clock_rewound:
+        tx.update(replace(tx.swarm, clock_rewound=rewound), Reason("new-cluster"))
 
 
 def _end_forming(tx: Transaction) -> None:

@@ -59,6 +59,7 @@ from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
 from pyswarm.node.inputs import (
+    AdvanceTokens,
     Call,
     CallBatch,
     FromExecutor,
@@ -241,6 +242,9 @@ class NodeMachine:
             case Supersede(reason):
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.supersede(reason)
+            case AdvanceTokens(token_time):
+                if self.manager is not None and self.manager.leadership is not None:
+                    self.manager.leadership.advance_tokens(token_time)
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 

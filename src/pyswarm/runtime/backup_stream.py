@@ -12,7 +12,7 @@ from pyswarm.backups.writer import POLL_S, AwaitsSilence, Superseded, Writer, ma
 from pyswarm.env import system_entropy
 from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.node.inputs import Supersede
+from pyswarm.node.inputs import AdvanceTokens, Supersede
 from pyswarm.node.manager import Manager
 from pyswarm.runtime.backup_progress import BackupProgress
 from pyswarm.runtime.node import RunningNode
@@ -116,6 +116,8 @@ class BackupStream:
                     nursery.start_soon(self._report)
                     while leads():
                         writer.collect()
+                        if (token_time := writer.owed_token_time) is not None:
+                            node.driver.act(AdvanceTokens(token_time))
                         await self._wait_changed()
                     nursery.cancel_scope.cancel()
         finally:
@@ -144,7 +146,9 @@ class BackupStream:
                     return
                 if manager.leadership is not None and not may_write(manager):
                     return
-                if (writer := self._writer) and (writer.errors or writer.has_stored_state):
+                if (writer := self._writer) and (
+                    writer.errors or (writer.has_stored_state and writer.owed_token_time is None)
+                ):
                     return
                 await trio.sleep(POLL_S)
 

@@ -155,6 +155,23 @@ async def test_a_swarm_that_was_replaced_keeps_its_state_and_refuses_writes(tmp_
         assert await names(cluster) == ["before", "chosen"]
 
 
+@pytest.mark.parametrize("end", ["stop", "crash"])
+async def test_a_swarm_that_takes_its_location_back_grants_higher_tokens(tmp_path, quick, end):
+    await with_configs(tmp_path, "a")
+    async with node(tmp_path, "new") as cluster:
+        async with cluster.lock("job") as lease:
+            token = lease.token
+        if end == "crash":
+            await cluster.crash()
+    options = {"backup": policy(tmp_path), "executor": executor(), "force_new_cluster": True}
+    async with Cluster.open(tmp_path / "first", **options) as cluster:
+        if end == "crash":
+            await backed_up(cluster)
+            await until(lambda: cluster._backend.node.backup._writer.owed_token_time is None)
+        async with cluster.lock("job") as lease:
+            assert lease.token > token
+
+
 async def test_an_old_copy_of_the_disk_does_not_overwrite_the_backup(tmp_path):
     await with_configs(tmp_path, "a")
     shutil.copytree(tmp_path / "first", tmp_path / "copy")
