@@ -165,6 +165,8 @@ def read_manifest(path: Path) -> Backup:
             files={name: (size, digest) for name, (size, digest) in fields["files"].items()},
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as problem:
+        if isinstance(problem, FileNotFoundError) and not os.path.exists(path):
+            raise NotABackup(f"{path} does not exist", hint="check the backup's path") from None
         raise NotABackup(
             f"{path} is not a complete backup",
             hint="`pyswarm backup` and cluster.backup() create backups",

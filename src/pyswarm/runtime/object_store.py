@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeVar
 import attrs
 import trio
 
+from pyswarm.backups.layout import LOG
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import (
     BackupUnavailable,
@@ -30,6 +31,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, shown
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.shared_secret import NEW_SECRET, derive_keys
+from pyswarm.runtime.backup import MANIFEST_FILE
 from pyswarm.storage.files import SystemFiles
 
 T = TypeVar("T")
@@ -167,6 +169,12 @@ def as_policy(value: object, secret: str | Sequence[str] | None = None) -> Backu
     location = value.location
     if value.directory is not None:
         location = str(checked_path(value.directory, "a backup location"))
+        if os.path.isfile(Path(location, MANIFEST_FILE)) and not os.path.isdir(Path(location, LOG)):
+            raise InvalidArgument(
+                f"{location} holds a single state from cluster.backup(), not a continuous backup",
+                hint="restore it to a state directory with `pyswarm restore`, and give the "
+                "continuous backup a location of its own",
+            )
     return attrs.evolve(value, location=location, secret=secret)
 
 

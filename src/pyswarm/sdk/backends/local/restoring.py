@@ -104,14 +104,25 @@ async def restore_any(
     location = BackupLocation(as_policy(source, secret))
     if not isinstance(target, BackupPolicy) and not is_location(target):
         state_dir = new_path(target, "state_dir")
+        _check_outside(location, state_dir)
         return await _write_directory(
             await _download(location, at, unlock_key), state_dir, trimmed(advertise_addr)
         )
     if advertise_addr is not None:
         raise InvalidArgument("advertise_addr applies only to a state directory")
     copy = BackupLocation(as_policy(target, location.policy.secret))
+    if copy.policy.directory is not None:
+        _check_outside(location, Path(copy.policy.directory))
     await copy.run(write_copy(await _download(location, at, unlock_key), new_reader(copy, None)))
     return ""
+
+
+def _check_outside(source: BackupLocation, target: Path) -> None:
+    directory = source.policy.directory
+    if directory is not None and Path(directory).resolve() in target.resolve().parents:
+        raise InvalidArgument(
+            f"the target {target} is inside the backup", hint=f"choose a place outside {directory}"
+        )
 
 
 async def _head(location: BackupLocation, reader: Reader) -> Record:
