@@ -14,6 +14,9 @@ import pyswarm
 from e2e.sdk.test_forming import SECRET, replicas
 from pyswarm import BackupPolicy, Cluster
 from pyswarm.backups import founding, writer
+from pyswarm.node.divergence import DIVERGED
+from pyswarm.node.inputs import RefuseDisk
+from pyswarm.raft.starts import OUTDATED
 from pyswarm.runtime import backup_restore, backup_stream
 from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, free_ports, until
@@ -281,6 +284,32 @@ async def test_the_key_survives_a_rotation_and_any_time_can_be_restored(tmp_path
         pyswarm.restore(rotated, tmp_path / "never", at=datetime(2001, 1, 1, tzinfo=UTC))
     with pytest.raises(pyswarm.InvalidArgument, match="time zone"):
         pyswarm.restore(rotated, tmp_path / "never", at=at.replace(tzinfo=None))
+
+
+async def test_a_wrong_source_target_or_kind_of_backup_is_named(tmp_path):
+    async with node(tmp_path, "first") as cluster:
+        await cluster.backup(tmp_path / "single")
+    with pytest.raises(pyswarm.InvalidArgument, match="not a continuous backup"):
+        async with node(tmp_path, "second", BackupPolicy(tmp_path / "single", secret=SECRET)):
+            pass
+    for target in (tmp_path / "backup" / "sub", f"file://{tmp_path}/backup/sub"):
+        with pytest.raises(pyswarm.InvalidArgument, match="inside the backup"):
+            pyswarm.restore(policy(tmp_path), target)
+    with pytest.raises(pyswarm.FailedPrecondition, match="does not exist"):
+        pyswarm.restore(tmp_path / "typo", tmp_path / "third", secret=SECRET)
+
+
+@pytest.mark.parametrize("reason", [OUTDATED, DIVERGED])
+async def test_a_node_whose_disk_is_refused_never_writes_the_backup(tmp_path, reason):
+    async with node(tmp_path, "first", policy(tmp_path, interval="1h")) as cluster:
+        await cluster.configs.create("doubtful", b"x")
+        running = cluster._backend.node
+        manager = running.machine.manager
+        assert writer.must_flush(manager, has_led=True)
+        stored = set((tmp_path / "backup").glob("*/*"))
+        running.driver.act(RefuseDisk(reason))
+        assert not writer.may_write(manager) and not writer.must_flush(manager, has_led=True)
+    assert set((tmp_path / "backup").glob("*/*")) == stored
 
 
 async def test_with_autolock_a_restore_needs_the_current_unlock_key(tmp_path):
