@@ -211,8 +211,8 @@ def typeddict_bases(cls: type) -> list[type]:
 
 
 def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: list[str]) -> None:
-    """Turn ``docs/locks.md``, which readers of the source can follow, into a link."""
-    lines[:] = [re.sub(r"`*docs/([\w-]+)\.md(#[\w-]+)?`*", r":doc:`/\1`", line) for line in lines]
+    """Turn ``docs/how-to/locks.md``, which readers of the source can follow, into a link."""
+    lines[:] = [re.sub(r"`*docs/([\w/-]+)\.md(#[\w-]+)?`*", r":doc:`/\1`", line) for line in lines]
 
 
 def setup(app: Any) -> None:

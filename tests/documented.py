@@ -83,10 +83,10 @@ def _error_in(comment: str) -> Any:
 
 
 def _programs(root: Path) -> Iterator[Program]:
-    for page in (root / "README.md", *sorted(root.glob("docs/*.md"))):
+    for page in (root / "README.md", *sorted(root.glob("docs/**/*.md"))):
         if page.name in OWN_TESTS:
             continue
-        content = page.read_text(encoding="utf-8")
+        content = _join_continued(page.read_text(encoding="utf-8"))
         blocks = ["\n".join(BLOCK.findall(section)) for section in CONTINUED.findall(content)]
         blocks += BLOCK.findall(CONTINUED.sub("", content))
         if page.name in ONE_PROGRAM:
@@ -95,12 +95,21 @@ def _programs(root: Path) -> Iterator[Program]:
             yield Program(f"{page.relative_to(root)}:{number}", text)
 
 
-def versions(name: str) -> list[Path]:
-    """An example or page: today's, and the released ones that differ."""
+def _join_continued(content: str) -> str:
+    """Join each example that follows ``<!-- continued -->`` to the example before it."""
+    joined, *rest = re.split(r"^<!-- continued -->\n+```python\n", content, flags=re.M)
+    for part in rest:
+        *_, last = BLOCK.finditer(joined)
+        joined = f"{joined[: last.end(1)]}\n{part}"
+    return joined
+
+
+def versions(name: str, *former_names: str) -> list[Path]:
+    """Return the current version of an example or page, and the released ones that differ."""
     found = {(ROOT / name).read_bytes(): ROOT / name}
-    for commit in RELEASED:
-        if (commit / name).exists():
-            found.setdefault((commit / name).read_bytes(), commit / name)
+    for path in (commit / one for commit in RELEASED for one in (name, *former_names)):
+        if path.exists():
+            found.setdefault(path.read_bytes(), path)
     return list(found.values())
 
 

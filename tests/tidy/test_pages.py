@@ -12,7 +12,7 @@ import pytest
 from pyswarm.cli.commands import pyswarm
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted((ROOT / "docs").glob("*.md"))
+PAGES = sorted((ROOT / "docs").rglob("*.md"))
 NOTES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "tests" / "README.md"]
 NOTES += sorted((ROOT / "src").rglob("README.md"))
 LINK = re.compile(r"\]\(([^)\s]+)\)|\{doc\}`([\w-]+)`")
@@ -44,10 +44,10 @@ def test_documentation_has_no_broken_links(page: Path) -> None:
 
 
 def test_every_page_is_listed() -> None:
-    names = {page.stem for page in PAGES}
-    listed = re.findall(r"^([\w-]+)$", (ROOT / "docs" / "index.md").read_text(), re.M)
+    names = {page.relative_to(ROOT / "docs").with_suffix("").as_posix() for page in PAGES}
+    listed = re.findall(r"^([\w/-]+)$", (ROOT / "docs" / "index.md").read_text(), re.M)
     assert set(listed) == names - {"index"}
-    linked = re.findall(r"\]\(([\w-]+)\.md\)", (ROOT / "docs" / "index.md").read_text())
+    linked = re.findall(r"\]\(([\w/-]+)\.md\)", (ROOT / "docs" / "index.md").read_text())
     assert set(linked) == names - {"index"}
 
 
@@ -73,7 +73,7 @@ def test_commands_have_the_options_that_are_shown() -> None:
 
 
 def test_documented_benchmarks_exist() -> None:
-    page = (ROOT / "docs" / "performance.md").read_text()
+    page = next((ROOT / "docs").rglob("performance.md")).read_text()
     listed = set(re.findall(r"benchmarks/(\w+\.py)", page))
     assert listed
     assert listed <= {path.name for path in (ROOT / "benchmarks").glob("*.py")}
@@ -95,6 +95,6 @@ def test_the_source_names_only_pages_that_exist() -> None:
         page
         for path in (ROOT / "src").rglob("*.py*")
         if path.suffix in (".py", ".pyi")
-        for page in re.findall(r"\bdocs/[\w-]+\.md", path.read_text(encoding="utf-8"))
+        for page in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text(encoding="utf-8"))
     }
     assert named and [page for page in named if not (ROOT / page).exists()] == []

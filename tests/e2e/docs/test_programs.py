@@ -36,8 +36,8 @@ def test_released_programs_run_if_they_differ_from_current_ones(
 
 
 def case(program: Program):
-    """The programs of these pages start daemons or another pytest, which takes seconds."""
-    is_slow = program.place.startswith(("docs/testing.md", "docs/docker.md", "docs/daemon.md"))
+    """Programs that start a daemon or another pytest take seconds, so they are long tests."""
+    is_slow = re.search(r'^(async )?def test_|/control\.sock|connect\("docker"', program.text, re.M)
     marks = [pytest.mark.long] if program.is_released or is_slow else []
     return pytest.param(program, id=program.place, marks=marks)
 
@@ -55,7 +55,7 @@ def test_documented_program_runs(
 def test_plan_files_print_what_is_shown() -> None:
     """A plan file on a page is followed by what ``pyswarm plan`` prints of it."""
     shown = []
-    for page in ROOT.glob("docs/*.md"):
+    for page in ROOT.glob("docs/**/*.md"):
         shown += re.findall(r"```yaml\n(nodes:.*?)```\n\n```text\n(.*?)```", page.read_text(), re.S)
     assert shown
     for file, output in shown:
@@ -65,7 +65,7 @@ def test_plan_files_print_what_is_shown() -> None:
 
 
 def test_the_parts_print_what_is_shown(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "parts.md").read_text()
+    page = next((ROOT / "docs").rglob("parts.md")).read_text()
     shown = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", page, re.S)
     assert len(shown) == 6
     for text, output in shown:
